@@ -15,13 +15,11 @@ OR_NO_TESTS := $(if $(ARGS),|| [ $$? = 5 ])
 # Without compiled modules, each of the hundreds of processes that the tests start would compile them again.
 unexport PYTHONDONTWRITEBYTECODE
 LOWEST := .cache/lowest
-NEWEST_PYTHON := 3.15
-NEWEST := .cache/python-$(NEWEST_PYTHON)
 UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/python
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 # A long suite omits the tests that have passed on this commit. A part starts no further test after PART_S seconds.
-LONG_SUITES := lowest newest-unit trials engines moves hops adopted workers repeats hosts compose old-compose clients
+LONG_SUITES := lowest trials engines moves hops adopted workers repeats hosts compose old-compose clients
 RESUME = --resume $@
 PART_S := 600
 BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages slow-master workers
@@ -30,8 +28,8 @@ choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo check serve sim docs pictures screens wheel bundle release-notes lock clean try-new-systems
-.PHONY: test test-slow test-unit test-newest test-flows test-docs test-real test-page test-ssh test-docker test-safety
-.PHONY: setup-newest test-part test-long $(LONG_SUITES:%=test-%) bench $(BENCHMARKS:%=bench-%)
+.PHONY: test test-slow test-unit test-flows test-docs test-real test-page test-ssh test-docker test-safety
+.PHONY: test-part test-long $(LONG_SUITES:%=test-%) bench $(BENCHMARKS:%=bench-%)
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-17s %s\n' "$$name" "$$text"; done
@@ -66,15 +64,6 @@ test-slow: $(STAMP) ## the tests marked `slow`; as root, this installs PostgreSQ
 # both tiers of tests/unit
 test-unit: $(STAMP)
 	@$(PYTEST) tests/unit -n auto $(ARGS)
-
-setup-newest: $(STAMP)
-	@test -x $(NEWEST)/bin/python || $(BIN)/python -m tests.support.conda python=$(NEWEST_PYTHON) $(NEWEST)
-	@PYTHON=$(abspath $(NEWEST))/bin/python tools/setup $(NEWEST)-venv
-
-ON_NEWEST := $(addprefix tests/unit/,comparison engine_logs messages model planning releases timing admission/test_threads.py project/test_imports.py)
-# on the newest supported Python: every import, the fast tests of pure code, and a whole upgrade
-test-newest: setup-newest
-	@$(NEWEST)-venv/bin/python -m pytest $(ON_NEWEST) tests/flows/cli/test_cli_process.py -m "not slow" $(ARGS)
 
 # whole simulated tasks, commands and servers
 test-flows: $(STAMP)
@@ -151,10 +140,6 @@ endif
 
 test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all tests have passed
 	@$(MAKE) --no-print-directory test-$(call choose,SUITE,$(LONG_SUITES)) RESUME='--resume $$@ --session-timeout $(PART_S)'
-
-# all unit tests on the newest supported Python
-test-newest-unit: setup-newest
-	@$(NEWEST)-venv/bin/python -m pytest tests/unit -n auto --dist worksteal $(RESUME) $(ARGS)
 
 # the cases of test-ssh that are marked `long`: other package types, and a real engine instead of the fake; needs root
 test-repeats: $(STAMP)

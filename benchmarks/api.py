@@ -4,8 +4,6 @@
 measures every server briefly, so that background load affects them equally. All request signatures differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import http.client

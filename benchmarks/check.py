@@ -4,8 +4,6 @@ This covers the rules, the plan and the dry run, but no REST requests. Each size
 memory includes the simulated cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

@@ -3,8 +3,6 @@
 A fake cluster responds like real nodes. The command runs as a subprocess; a warm-up run fills the fake's cache.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

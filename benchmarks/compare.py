@@ -7,8 +7,6 @@ Before that, a subprocess parses slow logs of 10 MB and 100 MB, built from recor
 fields.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

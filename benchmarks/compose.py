@@ -4,8 +4,6 @@ Both images are already pulled. The client and the definition of downtime are th
 root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -4,8 +4,6 @@ Each measurement is a new process, which runs the host agent's function on this 
 logs repeat recorded entries, each with a different client, which is what makes real logs large.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import resource

@@ -7,8 +7,6 @@ methods alternate, and medians are reported. Uses the hosts of `make test-hosts`
 test hosts ignore flushes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import ssl

@@ -4,8 +4,6 @@ Half of the clusters have an injected fault that fails their upgrade once, and a
 upgrade is retried until it succeeds, as an automated client would do.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

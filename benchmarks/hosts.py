@@ -6,8 +6,6 @@ The methods alternate, and medians are reported. `--rehearse-indices` only times
 the hosts of `make test-hosts` and requires root.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

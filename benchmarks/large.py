@@ -4,8 +4,6 @@ With `--status`, measure `status` for many clusters instead. The baseline is `cl
 release that did not query the clusters.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

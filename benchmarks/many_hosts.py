@@ -3,8 +3,6 @@
 The hosts are SSH servers in a separate process. They imitate the host agent, with the latency of real hosts.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -4,8 +4,6 @@ All run on the same clusters. Simulated clusters use virtual time, and real ones
 explains the targets and the columns.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ The simulated cluster runs in the server process. The server is therefore also m
 after, and the difference is reported.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

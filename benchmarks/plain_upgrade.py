@@ -7,8 +7,6 @@ The script then restores the setting, waits for green, and continues with the ne
 last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ table or the recoveries of all indices takes `--delay` seconds. Bytes are those 
 so a read that the client gave up on counts as a request without bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 The clusters have no data, so that most of the work is Shardlift's own. All runs start from the same database.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -4,8 +4,6 @@ This file is referenced by pyproject.toml. An editable installation gets none of
 the checkout.
 """
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import subprocess

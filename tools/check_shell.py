@@ -1,7 +1,5 @@
 """Run ShellCheck on the host agent. Its files share variables, so this checks the assembled programs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

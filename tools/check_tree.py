@@ -3,8 +3,6 @@
 Such a host name ties the project to one network. The package managers already know where to fetch packages.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Generate the index of commands and options that Tab completion reads. `make docs` runs this."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Iterator

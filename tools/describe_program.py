@@ -4,8 +4,6 @@ The file has only the names that the release's user docs show. `tests/unit/proje
 compares it with the current code. Run this tool once per release, and delete the previous release's file.
 """
 
-from __future__ import annotations
-
 import inspect
 import io
 import json

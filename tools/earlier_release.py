@@ -4,8 +4,6 @@ The directory contains a checkout of that commit and its own `.venv`, because th
 dependencies.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ It lists the settings that those releases add, because a new limit also changes 
 of each major hop, and the differences that `releases/changed_defaults.toml` has not reviewed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

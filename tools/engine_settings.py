@@ -6,15 +6,12 @@ compares the results with `releases/removed_settings.toml`. Requires a JDK. Resu
 a second run only probes new releases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 from jgo.maven import MavenContext
@@ -40,8 +37,6 @@ _X_PACK_DEPENDENCIES = (
 )
 # X-Pack core declares these settings for modules that the archives lack, so the nodes reject them.
 _X_PACK_PREFIXES = ("xpack.", "ccr.", "slm.", "index.lifecycle.", "indices.lifecycle.", "async_search.")
-
-T = TypeVar("T")
 
 
 def list_latest_releases() -> list[Image]:
@@ -109,7 +104,7 @@ async def probe_release(image: Image, names: set[str]) -> dict[str, list[str]]:
         return await asyncio.to_thread(probe_node_settings, node.url, configured, names)
 
 
-def load_or_compute(name: str, compute: Callable[[], T]) -> T:
+def load_or_compute[T](name: str, compute: Callable[[], T]) -> T:
     file = _CACHE / f"{name}.json"
     if not file.exists():
         file.write_text(json.dumps(compute()))

@@ -4,8 +4,6 @@ The tutorial uses a simulated cluster. The other scenes use real engines on the 
 require root. Temporary paths and the test registry's name are replaced in the screens.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -10,8 +10,6 @@ The release upgrades the fake engine on a private Docker engine. `tests/data/com
 `tests/flows/hosts/test_earlier_compose_projects.py` reads it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

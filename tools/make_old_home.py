@@ -5,8 +5,6 @@ and `tests/flows/store/test_earlier_state_dirs.py` resumes each one with the cur
 the archive, so its keys and passwords are not sensitive.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

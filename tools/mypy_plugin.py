@@ -3,8 +3,6 @@
 mypy itself only checks subscripts. The CLI reads every field that an older server may omit with `get`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from mypy.nodes import StrExpr

@@ -1,7 +1,5 @@
 """Take the manual's web UI screenshots, using a real upgrade under load and several simulated clusters."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -6,8 +6,6 @@ minutes.
 Usage: PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -6,8 +6,6 @@ Each recording has the metadata files of the data path, the keystore and the out
 listed without their content.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

@@ -5,8 +5,6 @@ Run this as root. It writes tests/data/sick_nodes, and takes about three minutes
 Usage: .venv/bin/python -m tools.record_sick_nodes
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

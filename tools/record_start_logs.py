@@ -5,8 +5,6 @@ Run it as root: PYTHONPATH=. .venv/bin/python tools/record_start_logs.py [CASE .
 Each recording has the release, the exit status and the output. The status is null if the node started.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import shutil

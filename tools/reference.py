@@ -3,8 +3,6 @@
 Each list replaces the text between `<!-- generated: NAME -->` and `<!-- end -->` in a page.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

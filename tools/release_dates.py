@@ -6,8 +6,6 @@ if that is missing. The tool only adds dates, and never estimates one. It prints
 lack.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess
@@ -46,7 +44,7 @@ def fetch_build_dates(maven: MavenContext, group: str, artifact: str, known: Rel
             continue
         try:
             built = parse_jar_build_date(project.at_version(str(version)).artifact().resolve().read_bytes())
-        except (RuntimeError, OSError):
+        except RuntimeError, OSError:
             built = None
         if built is None:
             print(f"{artifact} {version}: its JAR file is unavailable, or has no build date")

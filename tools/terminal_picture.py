@@ -4,8 +4,6 @@ The frames are stacked vertically, and a CSS animation scrolls them through the 
 frame is shown.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

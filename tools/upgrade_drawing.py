@@ -1,7 +1,5 @@
 """Draw the manual's diagram of shard placement at six points in a simulated upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Iterator

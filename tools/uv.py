@@ -3,8 +3,6 @@
 uv is much faster than pip, but ignores pip's configuration. The first run installs it into .cache/uv.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import shutil

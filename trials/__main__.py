@@ -1,7 +1,5 @@
 """Command-line entry point for `make sim`: run many seeds in parallel, or one seed with its transcript."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

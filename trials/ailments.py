@@ -1,7 +1,5 @@
 """Slow nodes, nodes without a master, revoked credentials and a second operator, for trials of every kind."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

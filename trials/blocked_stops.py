@@ -1,7 +1,5 @@
 """Faults that delay a stop: the connection to the host fails just then, and another node leaves meanwhile."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Coroutine
 

@@ -1,7 +1,5 @@
 """The invariant that no shard reaches a new version before an operator approves the canary."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

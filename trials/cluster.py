@@ -1,7 +1,5 @@
 """Builders for a scenario's cluster record and its simulated cluster."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from collections.abc import Callable

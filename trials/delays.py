@@ -1,7 +1,5 @@
 """Late changes and slow reads, for trials of every kind."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Injection of a scenario's faults, each at its scheduled time and for its duration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

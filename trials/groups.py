@@ -1,7 +1,5 @@
 """Trials that abort one member of an upgrade group: before its task, at its canary, or at a random point."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 It can make a call fail, or kill the calling process before or after the call.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@
 restarts.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections import Counter

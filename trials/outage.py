@@ -1,7 +1,5 @@
 """A simulated database outage that blocks writes. Reads continue, as they do with SQLite."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from sqlalchemy.util import await_only

@@ -1,7 +1,5 @@
 """A series of log indices whose lifecycle policy keeps working, for trials of every kind, and its invariants."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Sequence

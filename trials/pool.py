@@ -1,7 +1,5 @@
 """A process pool that runs trials in parallel, one at a time per worker."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import multiprocessing

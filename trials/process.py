@@ -1,13 +1,11 @@
 """Simulated control plane processes that a trial can kill, freeze and resume at any time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.background.loops import Loops, build_loops
 from shardlift.config.settings import Settings
@@ -17,8 +15,6 @@ from shardlift.service.service import Service
 from shardlift.store.sqlite import connect
 from shardlift.store.sync_connection import SynchronousConnection
 from trials.virtual_time import VirtualClock
-
-T = TypeVar("T")
 
 _current: ContextVar[SimulatedProcess | None] = ContextVar("process", default=None)
 
@@ -74,7 +70,7 @@ class SimulatedProcess:
         """
         return self.create_task(lambda service: self._run_loops(service, service.create_runner(**options), reap, loops))
 
-    def create_task(self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
+    def create_task[T](self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
         """Run a coroutine, such as a request, as an asyncio task that freezes and dies with the process."""
 
         async def run_work() -> T:

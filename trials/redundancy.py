@@ -1,7 +1,5 @@
 """The invariant that Shardlift's moves do not take away the node on which a replica would have recovered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.model import CopyState

@@ -1,7 +1,5 @@
 """Trials of a rolling upgrade in which the target version fails on one node, and Shardlift reverts that node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

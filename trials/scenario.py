@@ -1,7 +1,5 @@
 """Generation of a trial scenario from a seed: the cluster, the request and the faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

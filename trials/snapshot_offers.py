@@ -5,8 +5,6 @@ about once a minute. These snapshots take no time, and enter the repository only
 block no relocation, and leave the rest of the trial unchanged.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -90,7 +88,7 @@ class SnapshotOfferChecker:
         self._world.snapshotting = frozenset()  # a snapshot that was running is gone
         try:
             return await self._check_list(service, cluster) or await self._check_recovery(service, cluster, target)
-        except (EngineError, RefusedError, BusyError):  # a cluster that is down or busy gets no offer
+        except EngineError, RefusedError, BusyError:  # a cluster that is down or busy gets no offer
             return []
 
     async def _check_list(self, service: Service, cluster: Cluster) -> list[str]:

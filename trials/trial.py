@@ -1,7 +1,5 @@
 """A trial: a seeded upgrade with injected faults, and a simulated operator who repairs the cluster and retries."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

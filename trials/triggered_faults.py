@@ -3,13 +3,10 @@
 The simulated operator's requests run inside the simulated Shardlift processes, so faults can also affect a request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from shardlift.background.loops import Loops
 from shardlift.engine.logins import act_as_operator
@@ -22,8 +19,6 @@ from trials.outage import DatabaseOutage
 from trials.process import KilledError, SimulatedProcess
 from trials.scenario import OUTAGE, ScenarioFault, TrialScenario, TriggeredFault
 from trials.trial import Trial
-
-T = TypeVar("T")
 
 _REQUEST_TIMEOUT_S = 1800.0
 _RUNNER_POLL_S = 3.0  # with the default, the runner's polling would take a fifth of a trial's time
@@ -162,7 +157,7 @@ class TriggeredFaultTrial(Trial, ABC):
 
     # Operator requests
 
-    async def _send_request(self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
+    async def _send_request[T](self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
         """Send a request to a random process. Return the response, or None if it was refused or the process died."""
         while not (
             listening := [

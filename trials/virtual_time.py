@@ -1,14 +1,10 @@
 """Virtual time: an event loop in which waiting takes no time, and its clock."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _ROUNDS_MAX = 100_000
 
@@ -68,6 +64,6 @@ class VirtualClock:
         await asyncio.sleep(seconds)
 
 
-def run_in_virtual_time(work: Coroutine[Any, Any, T]) -> T:
+def run_in_virtual_time[T](work: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(work)

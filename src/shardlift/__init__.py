@@ -1,5 +1,7 @@
 """Shardlift: rolling upgrades of self-hosted Elasticsearch and OpenSearch clusters."""
 
+lazy from shardlift.version import detect_version
+
 __version__: str
 
 
@@ -10,7 +12,5 @@ def __getattr__(name: str) -> str:
     """
     if name != "__version__":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from shardlift.version import detect_version  # noqa: PLC0415 - deferred to speed up startup
-
     globals()[name] = version = detect_version()
     return version

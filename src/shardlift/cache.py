@@ -1,15 +1,9 @@
 """A least-recently-used cache with a limit on the total weight of its values."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class Cache(Generic[K, V]):
+class Cache[K, V]:
     """An LRU cache in which each value has a weight, and the total is limited to `weight_max`.
 
     A value whose own weight exceeds the limit is not stored.

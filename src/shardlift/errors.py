@@ -1,21 +1,15 @@
 """User-facing errors. Each reports what happened, which value caused it, and what to do next."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 from shardlift.messages.remedy import Remedy, get_commands, list_findings
-
-if TYPE_CHECKING:
-    from shardlift.model import Finding
-    from shardlift.model.values import InvalidValueError
-
-Value = TypeVar("Value")
+lazy from shardlift.model import Finding
+lazy from shardlift.model.values import InvalidValueError
 
 
 class ConnectionProblem(StrEnum):
@@ -109,10 +103,8 @@ class UsageError(ShardliftError):
     exit_code = 2
 
 
-def parse_value(parse: Callable[[str], Value], text: str, field: str) -> Value:
+def parse_value[Value](parse: Callable[[str], Value], text: str, field: str) -> Value:
     """Apply a parser from `model.values`. Raises UsageError, naming the field, if the value is invalid."""
-    from shardlift.model.values import InvalidValueError  # noqa: PLC0415 - `--help` must not import the model
-
     try:
         return parse(text)
     except InvalidValueError as error:
@@ -272,6 +264,4 @@ def _create_error(document: Mapping[str, Any], default_type: type[ShardliftError
 
 
 def _parse_findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
-    from shardlift.model import Finding  # noqa: PLC0415 - deferred, because this module is imported everywhere
-
     return tuple(map(Finding.from_dict, list_findings(document)))

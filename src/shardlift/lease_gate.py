@@ -5,8 +5,6 @@ resumes from an `await`. They therefore cannot start a side effect, even if they
 2).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator

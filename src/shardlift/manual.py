@@ -1,7 +1,5 @@
 """Access to the user manual that is bundled in the wheel."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from functools import cache

@@ -4,9 +4,8 @@ A wheel reads it from `version.txt`, which tools/build_wheel.py adds. A checkout
 stays current without reinstalling.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
+lazy import subprocess
 
 RELEASE = "0.2.0"  # the next release; the commit with the tag `v0.2.0` has exactly this version
 _PACKAGE = Path(__file__).parent
@@ -29,12 +28,10 @@ def _list_commits(git_dir: Path) -> list[str]:
     """Return the short commit hashes, newest first, with the release tag if any. The list is empty without git."""
     if not git_dir.exists():
         return []
-    import subprocess  # noqa: PLC0415 - slow to import, and a wheel does not need it
-
     args = ("log", "--no-show-signature", f"--decorate-refs=refs/tags/v{RELEASE}", "--format=%h %D")
     command = ("git", f"--git-dir={git_dir}", *args)
     try:
         result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_TIMEOUT_S)  # noqa: S603
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return []
     return result.stdout.splitlines() if result.returncode == 0 else []

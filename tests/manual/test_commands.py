@@ -3,8 +3,6 @@
 See CONTRIBUTING.md for the rules.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the `css_emulator` fixture works without a conftest.py, and isolates tests that share its server."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

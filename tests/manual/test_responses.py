@@ -3,8 +3,6 @@
 `--snapshot-update` writes the responses in docs/css.md.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 `tests/long/hosts/test_automation.py` runs them on real hosts, including the comparison and systemd.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

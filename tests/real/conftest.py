@@ -1,7 +1,5 @@
 """Fixtures for tests with real programs: engine nodes and a browser."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.browser.site import browser, context, site

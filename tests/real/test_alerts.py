@@ -4,8 +4,6 @@ Two servers that share a database are scraped in virtual time, and promtool eval
 test_metrics.py checks the rules against the exported metrics in every test run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,11 +1,8 @@
 """Tests that the engine user cannot exploit Shardlift's root access with symlinks, FIFOs or hard links."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil
-import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
@@ -23,7 +20,6 @@ from tests.support.fake_hosts.attacks import (
     unblock_fifos,
 )
 from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
-from tests.support.remedies.remedy_parser import extract_shell_commands
 
 pytestmark = pytest.mark.needs("root")
 
@@ -121,8 +117,7 @@ async def test_unrelated_process_holding_node_lock_is_not_killed() -> None:
             assert daemon.poll() is None
 
 
-async def test_deeply_nested_directories_are_deleted_or_reported() -> None:
-    """Only Python 3.13 and later can delete such deeply nested directories."""
+async def test_deeply_nested_directories_are_deleted() -> None:
     async with open_target_host() as (host, _, _):
         deep = os.open(host.root / "data", os.O_RDONLY)
         for _ in range(3000):
@@ -132,9 +127,6 @@ async def test_deeply_nested_directories_are_deleted_or_reported() -> None:
             deep = inner
         os.close(deep)
         message = await run_step(host, "delete")
-        for line in extract_shell_commands(message):
-            assert line.startswith(f"rm -rf {host.root.parent}")
-            await asyncio.to_thread(subprocess.run, ["/bin/sh", "-ec", line], check=True)
         assert not (host.root / "data").exists(), message
 
 

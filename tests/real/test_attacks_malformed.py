@@ -1,7 +1,5 @@
 """Tests that a real server handles malformed requests to every endpoint, and still completes a running upgrade."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Test that `reindex` never deletes an index that its account cannot fully read, using the real security plugin."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

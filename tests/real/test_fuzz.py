@@ -3,8 +3,6 @@
 By default, every run sends the same requests. With `SHARDLIFT_FUZZ=500`, each operation gets 500 random ones.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

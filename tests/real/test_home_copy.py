@@ -1,7 +1,5 @@
 """Tests that `home copy`, `backup` and `restore` lose no data, and change nothing when misused."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Tests that background work on PostgreSQL survives errors and frozen processes."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

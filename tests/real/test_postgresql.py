@@ -1,7 +1,5 @@
 """Tests of change notifications and exclusive locks between processes that share a PostgreSQL database."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

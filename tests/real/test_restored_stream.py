@@ -3,8 +3,6 @@
 A restore deletes the data stream that it has just created, if an allocation filter fails its write index.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests on a real node that the snapshots before and after a rollback hold the right data."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.engine.rollback_node import NEW, Node, node

@@ -1,7 +1,5 @@
 """Test that `reindex` keeps every document if a stalled node delays the swap. The full sweep is a long test."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.support.engine.stalled_cluster import (

@@ -1,7 +1,5 @@
 """A few seeds of the twin test. tests/long/engines/test_twins.py runs 200 for each engine and way to copy."""
 
-from __future__ import annotations
-
 from tests.support.twins.twins import run_twins
 
 SEEDS = range(1, 6)

@@ -1,7 +1,5 @@
 """Tests that the wheel contains the whole package, and that it works with only its pinned dependencies."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Function call counting: a measure of cost that does not depend on the machine or its load."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

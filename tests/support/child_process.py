@@ -1,7 +1,5 @@
 """Helpers that run a coroutine in a forked process, which a test can kill. Forking avoids the cost of imports."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine

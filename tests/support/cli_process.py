@@ -1,7 +1,5 @@
 """Helpers that run `shardlift` from a fork server, because imports dominate the run time of a command."""
 
-from __future__ import annotations
-
 import ctypes
 import multiprocessing
 import os

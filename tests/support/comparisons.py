@@ -1,7 +1,5 @@
 """Sample queries and search responses for comparison tests."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from shardlift.comparison.differences import VersionResults

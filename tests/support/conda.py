@@ -1,9 +1,6 @@
-"""Package installation from conda-forge. As a program, it takes the package and the directory."""
-
-from __future__ import annotations
+"""Package installation from conda-forge."""
 
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
@@ -32,7 +29,3 @@ def install_package(package: str, prefix: Path, *, dependencies: bool = True) ->
         if not dependencies:
             command.append("--no-deps")
         subprocess.run(command, check=True, timeout=_DOWNLOAD_TIMEOUT_S, stdout=subprocess.DEVNULL)
-
-
-if __name__ == "__main__":
-    install_package(sys.argv[1], Path(sys.argv[2]).absolute())

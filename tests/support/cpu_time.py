@@ -4,8 +4,6 @@ Unlike the elapsed time, CPU time hardly depends on what else the machine is doi
 first test that uses it. Processes that leave the process tree, such as daemons, do not count.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """A static file server for tests."""
 
-from __future__ import annotations
-
 import http.server
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Text with terminal control sequences, and a check that output has none."""
 
-from __future__ import annotations
-
 ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
 
 

@@ -1,7 +1,5 @@
 """Recorded program output in the manual: the text block that follows `<!-- recorded: NAME -->` in a page."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

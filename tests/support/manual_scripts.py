@@ -3,8 +3,6 @@
 HTML comments before a block control the test. CONTRIBUTING.md describes these markers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

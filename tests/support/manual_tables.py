@@ -1,7 +1,5 @@
 """A reader for the tables in the manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

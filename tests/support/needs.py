@@ -7,8 +7,6 @@ skipped, or fails if the environment has CI=true.
 `python -m tests.support.needs git chromium` prints the missing Debian packages, for tools/programs.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A copy of Shardlift whose release list ends in 2024, so that the real engines of the tests are newer than it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The default commands of the example playbook, rendered without Ansible."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The defaults that tools/engine_defaults.py has recorded from real nodes, and their comparison with the review."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from itertools import pairwise

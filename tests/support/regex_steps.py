@@ -4,8 +4,6 @@ Python cannot count steps, so this module has its own matcher that backtracks in
 pattern and matches single characters.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Iterator, Sequence

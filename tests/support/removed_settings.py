@@ -1,7 +1,5 @@
 """The settings that real releases support, as recorded by `tools/engine_settings.py`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -5,8 +5,6 @@ pytest-timeout's `--session-timeout` ends a part. pytest's own `--stepwise` is n
 failed test, and only if the session ends normally.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

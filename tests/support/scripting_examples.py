@@ -1,7 +1,5 @@
 """Runnable examples extracted from docs/scripting.md."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Index templates, and the part of a comparison that tests them, for any sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers that run `shardlift` in a pseudo-terminal and capture the screen as a user would see it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

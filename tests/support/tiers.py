@@ -1,7 +1,5 @@
 """A pytest plugin that fails a test of `make test` if it is skipped, or has a prerequisite other than Python."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from pathlib import Path
 

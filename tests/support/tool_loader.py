@@ -1,7 +1,5 @@
 """A loader for the scripts in `tools/`, which is not a package."""
 
-from __future__ import annotations
-
 import importlib.util
 from pathlib import Path
 

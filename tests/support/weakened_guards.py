@@ -1,7 +1,5 @@
 """A reader for `tests/data/weakened_guards.toml`, which lists injected bugs and the fast tests that catch them."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path

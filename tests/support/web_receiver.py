@@ -1,7 +1,5 @@
 """A small HTTP server that receives Shardlift's webhooks."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Simulated hosts on which downloads and rehearsals take minutes and can fail, as they do over SSH."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from shardlift.errors import DriverError

@@ -1,7 +1,5 @@
 """Invariants of upgrade paths, in addition to those of each task."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Collection

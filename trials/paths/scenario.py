@@ -1,7 +1,5 @@
 """Generation of upgrade path scenarios from a seed: the releases, the request mode and the faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from enum import StrEnum

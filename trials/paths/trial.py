@@ -1,7 +1,5 @@
 """A trial of an upgrade path."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path

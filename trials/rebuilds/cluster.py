@@ -1,7 +1,5 @@
 """Gives the indices of a rebuild scenario their age, policies, aliases and templates."""
 
-from __future__ import annotations
-
 from shardlift.model import WRITE_BLOCK, IndexBody, Version
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, Body
 from shardlift.simulator import flood_stage, lifecycle

@@ -1,7 +1,5 @@
 """Invariants of index rebuilds. They follow the documents of each old index, whichever index holds them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Generation of a rebuild scenario from a seed: the old indices, their policies and the faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """A trial of index rebuilds. After they have ended, the cluster runs on until every policy has deleted its index."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from shardlift.background.loops import Loops

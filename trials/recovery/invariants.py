@@ -1,7 +1,5 @@
 """Invariants of full-cluster restarts, rollbacks and rejections, in addition to those of each task."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generation of recovery scenarios from a seed: a small cluster, the operator's actions and the faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from enum import StrEnum

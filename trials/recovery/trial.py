@@ -1,7 +1,5 @@
 """A recovery trial, in which the operator repairs failures and retries each action while it is still possible."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path

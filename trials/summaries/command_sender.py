@@ -1,7 +1,5 @@
 """Translation of a printed `shardlift` command into the request that the CLI sends for it."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass, replace
 

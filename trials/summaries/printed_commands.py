@@ -1,7 +1,5 @@
 """Extraction of the `shardlift` commands that a text tells an operator to run now."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The rules that a summary must follow, as pure functions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

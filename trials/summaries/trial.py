@@ -1,7 +1,5 @@
 """The trials whose summaries are checked: rolling tasks with a slow operator, upgrade paths, and recoveries."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An observer that computes the summary and the notifications after every commit and every event in the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -5,8 +5,6 @@ well-formed name. Once a project has an agency, each request must specify one th
 action.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime

@@ -4,8 +4,6 @@ The call or command opens an `AuditEntry`, the service annotates it with what it
 the end. An entry holds IDs, names and codes but no request bodies, so it never contains a secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Creation, listing, rotation, revocation and lookup of access keys."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import secrets
@@ -9,7 +7,6 @@ import uuid
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Generic, TypeVar
 
 import structlog
 
@@ -30,10 +27,9 @@ _CACHE_TTL_S = 300.0
 _LAST_USED_INTERVAL = timedelta(minutes=1)
 
 _log = structlog.get_logger(__name__)
-T = TypeVar("T")
 
 
-class _Cache(Generic[T]):
+class _Cache[T]:
     """A cache whose entries expire after 300 seconds, or when any process commits to the database.
 
     Revoking an access key is a commit, so the cache never delays a revocation. A cache hit saves a database transaction

@@ -8,21 +8,15 @@ Code that runs without a caller needs no permission. This includes the runner, b
 when they are stored.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, IntEnum, unique
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from shardlift.errors import NotPermittedError
 from shardlift.messages.remedy import advise
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class AccessLevel(IntEnum):
@@ -136,7 +130,7 @@ def require_permission(permission: Permission, action: str = "") -> None:
         raise NotPermittedError(f"{prefix}only {who} can {action or permission.allows}", remedy=remedy)
 
 
-def needs_permission(permission: Permission) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def needs_permission[**P, T](permission: Permission) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Return a decorator that checks the caller's permission before a service method runs."""
 
     def decorator(request: Callable[P, T]) -> Callable[P, T]:
@@ -151,7 +145,7 @@ def needs_permission(permission: Permission) -> Callable[[Callable[P, T]], Calla
     return decorator
 
 
-def deny_by_default(part: type[T]) -> type[T]:
+def deny_by_default[T](part: type[T]) -> type[T]:
     """Restrict each public method of a service class to the owner, unless it declares a permission."""
     for name, method in list(vars(part).items()):
         if inspect.isfunction(method) and not name.startswith("_") and not hasattr(method, _PERMISSION_ATTRIBUTE):
@@ -159,7 +153,7 @@ def deny_by_default(part: type[T]) -> type[T]:
     return part
 
 
-def authorize_as(method: Callable[..., object] | Permission) -> Callable[[T], T]:
+def authorize_as[T](method: Callable[..., object] | Permission) -> Callable[[T], T]:
     """Return a decorator that makes a route require the same permission as a service method.
 
     For a read-only route, pass a `Permission` instead of a method. The permission is checked before the route reads the

@@ -1,7 +1,5 @@
 """Sessions, sign-in links and user roles for the web UI."""
 
-from __future__ import annotations
-
 import secrets
 from collections import defaultdict
 from collections.abc import Collection

@@ -9,8 +9,6 @@ If the client cannot wait for step 2, the task is stored with the plan from step
 never applies to a full-cluster restart, whose plan depends on whether the hosts can save rollback data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -239,7 +237,7 @@ class Admission:
                 task = replace(draft, to_prepare=to_prepare, between_nodes=describe_preparation_wait())
             if deadline is not None:
                 await deadline.require_client_connected()
-        except (ShardliftError, asyncio.CancelledError):
+        except ShardliftError, asyncio.CancelledError:
             await self._remove_staged_packages(cluster, lease)
             raise
         return task, check

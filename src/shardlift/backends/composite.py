@@ -1,11 +1,8 @@
 """The default backend, which supports both real and simulated clusters."""
 
-from __future__ import annotations
-
 import re
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
@@ -19,9 +16,9 @@ from shardlift.model import Cluster, EngineKind, Image, NewHost, Simulation
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 from shardlift.timing.clock import Clock
-
-if TYPE_CHECKING:
-    from shardlift.simulator.clusters import SimulatedClusters
+lazy from shardlift.backends.real import RealBackend
+lazy from shardlift.simulator.clusters import SimulatedClusters
+lazy from shardlift.simulator.clusters_backend import ClustersBackend
 
 _FIRST_ELASTICSEARCH_MAJOR = 5
 
@@ -40,14 +37,10 @@ class CompositeBackend(ClusterBackend):
 
     @cached_property
     def simulated(self) -> SimulatedClusters:
-        from shardlift.simulator.clusters import SimulatedClusters  # noqa: PLC0415  (slow to import)
-
         return SimulatedClusters(None if self._in_memory else self._settings.sim_path)
 
     @cached_property
     def _sim(self) -> ClusterBackend:
-        from shardlift.simulator.clusters_backend import ClustersBackend  # noqa: PLC0415  (slow to import)
-
         return ClustersBackend(self.simulated, self.catalog)
 
     def open_engine(self, cluster: Cluster) -> Engine:
@@ -96,8 +89,6 @@ class CompositeBackend(ClusterBackend):
     def _get_driver_backend(self, driver: str) -> ClusterBackend:
         if not get_cluster_type(driver).real:
             return self._sim
-        from shardlift.backends.real import RealBackend  # noqa: PLC0415  (slow to import)
-
         self._real = self._real or RealBackend(self.catalog, self._settings)
         return self._real
 

@@ -1,11 +1,8 @@
 """The backend for real clusters, which provides access to their REST API and their hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
@@ -24,12 +21,12 @@ from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.planning.advice.connection import advise_connection
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
-
-if TYPE_CHECKING:
-    from shardlift.hosts.compose.connection import ComposeConnection
-    from shardlift.hosts.local.driver import LocalDriver
-    from shardlift.hosts.ssh.agents import HostAgents
-    from shardlift.images.store import ImageStore
+lazy from shardlift.hosts.compose.connection import ComposeConnection
+lazy from shardlift.hosts.compose.rollback_driver import ComposeRollbackDriver
+lazy from shardlift.hosts.local.driver import LocalDriver
+lazy from shardlift.hosts.ssh.agents import HostAgents
+lazy from shardlift.hosts.ssh.driver import SystemdMachineDriver
+lazy from shardlift.images.store import ImageStore
 
 
 class RealBackend(ClusterBackend):
@@ -49,14 +46,10 @@ class RealBackend(ClusterBackend):
 
     @cached_property
     def _images(self) -> ImageStore:
-        from shardlift.images.store import ImageStore
-
         return ImageStore(self._settings.images_path)
 
     @cached_property
     def local(self) -> LocalDriver:
-        from shardlift.hosts.local.driver import LocalDriver
-
         return LocalDriver(self._settings, self._images)
 
     def open_engine(self, cluster: Cluster) -> RestEngine:
@@ -92,12 +85,7 @@ class RealBackend(ClusterBackend):
         if ssh is None:
             return RestOnlyHosts(lambda: self.open_engine(cluster))
         if access.compose is not None:
-            from shardlift.hosts.compose.rollback_driver import ComposeRollbackDriver
-
             return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalog)
-        from shardlift.hosts.ssh.agents import HostAgents
-        from shardlift.hosts.ssh.driver import SystemdMachineDriver
-
         key = ssh.user, ssh.sudo_password, ssh.machine
         if key not in self._host_agents:  # clusters with the same SSH credentials share connections
             self._host_agents[key] = HostAgents(ssh, self._settings)
@@ -120,8 +108,6 @@ class RealBackend(ClusterBackend):
         return access
 
     def _get_compose_connection(self, access: Access) -> ComposeConnection:
-        from shardlift.hosts.compose.connection import ComposeConnection
-
         assert access.ssh is not None and access.compose is not None, "the cluster is a Compose project"  # noqa: PT018
         key = access.ssh.user, access.ssh.sudo_password, repr((access.compose, access.compose.variables))
         if key not in self._projects:

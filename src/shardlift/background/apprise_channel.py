@@ -1,7 +1,5 @@
 """Notifications to any service that Apprise supports, such as Telegram, Teams or PagerDuty."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

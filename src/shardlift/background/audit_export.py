@@ -4,8 +4,6 @@ The export never blocks requests. The records and each channel's position are st
 on restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -3,8 +3,6 @@
 A server runs all loops. The emulator, the CLI and fault injection trials each run a subset.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
@@ -22,6 +20,9 @@ from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.store.history import prune_history, reclaim_space
 from shardlift.store.jobs import JobStore
+lazy from shardlift.background.audit_export import AuditExporter
+lazy from shardlift.background.notifications import Notifier
+lazy from shardlift.polling.recorder import TimeSeriesRecorder
 
 _log = structlog.get_logger(__name__)
 _RESTART_DELAY_S = 2.0
@@ -61,10 +62,6 @@ async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[s
             loops["earlier paths"] = partial(_import_legacy_upgrade_paths, service)
     if Loops.RECORDS in wanted:
         # These modules are slow to import, and CLI commands do not need them.
-        from shardlift.background.audit_export import AuditExporter  # noqa: PLC0415
-        from shardlift.background.notifications import Notifier  # noqa: PLC0415
-        from shardlift.polling.recorder import TimeSeriesRecorder  # noqa: PLC0415
-
         exporter = AuditExporter(service)
         await exporter.register_channels()
         loops["audit export"] = exporter.run  # every process has its own receivers, such as a file

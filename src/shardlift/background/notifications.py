@@ -1,7 +1,5 @@
 """Notifications that a task has started, needs an operator, has stalled, has failed or has finished."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """OpenTelemetry traces built from the journal: one trace per task run, with one span per sub-step."""
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Logging setup. Logs go to stderr, one line per event, so that `--json` output on stdout stays one document."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

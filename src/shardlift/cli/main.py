@@ -3,8 +3,6 @@
 Exit codes: 0 success, 1 failed, 2 invalid usage, 3 refused, 4 not found, 5 busy, 6 timeout, 130 Ctrl-C, 143 SIGTERM.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shlex
@@ -33,6 +31,10 @@ from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.cli.help.suggestions import suggest_command
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.messages.remedy import advise
+lazy from shardlift import __version__
+lazy from shardlift.cli.display.status import explain_busy_cluster
+lazy from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner, translate_os_error
+lazy from shardlift.model.values import match_keyword
 
 _INITIAL_GC_THRESHOLD, _GC_THRESHOLD = 500_000, 50_000  # allocations between garbage collections
 
@@ -120,8 +122,6 @@ def _install_custom_help(name: str, command: Any) -> Any:
 
 
 def _process_choice(process: Callable[..., object], choices: Sequence[str], context: object, value: object) -> object:
-    from shardlift.model.values import match_keyword  # noqa: PLC0415 - `--help` must not import the model
-
     choice = match_keyword(value, choices) if isinstance(value, str) else None
     return process(context, choice if choice in choices else value)
 
@@ -144,8 +144,6 @@ for _name, (_, _summary) in COMMANDS.items():
 
 def _print_version(requested: bool) -> None:
     if requested:
-        from shardlift import __version__  # noqa: PLC0415 - runs git in a source checkout
-
         typer.echo(f"shardlift {__version__}")
         raise typer.Exit
 
@@ -214,8 +212,6 @@ def _invoke_command(arguments: Sequence[str], session: Session) -> int:
         )
     except ShardliftError as error:
         if isinstance(error, BusyError) and error.field == "cluster" and session.is_in_process:
-            from shardlift.cli.display.status import explain_busy_cluster  # noqa: PLC0415 - rarely needed
-
             explain_busy_cluster(session, error)
         print_error(error, as_json=as_json)
         return error.exit_code
@@ -223,15 +219,13 @@ def _invoke_command(arguments: Sequence[str], session: Session) -> int:
         if text := error.format_message().replace("\n\t", " "):  # empty if Typer has shown the help
             print_error(UsageError(text, remedy=suggest_command(arguments)), as_json=as_json)
         return error.exit_code
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         print_notice("interrupted")
         return INTERRUPTED
     except BrokenPipeError:
         sys.stdout = None  # the reader has closed the pipe
         return 0
     except Exception as error:  # noqa: BLE001 - users must never see a traceback
-        from shardlift.config.state_dir import translate_os_error  # noqa: PLC0415 - slow to import, and rarely needed
-
         refused = translate_os_error(error)
         if refused is None:
             print_unexpected_error(error, _save_traceback(error, session), as_json=as_json)
@@ -264,8 +258,6 @@ def _save_traceback(error: BaseException, session: Session) -> Path:
     The traceback is appended to shardlift.log in the state directory, with a temporary file as the fallback. To prevent
     symlink attacks, the log is opened with O_NOFOLLOW and the temporary file has an unpredictable name.
     """
-    from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner  # noqa: PLC0415 - as above
-
     text = f"{datetime.now(UTC).isoformat(timespec='seconds')}\n{''.join(traceback.format_exception(error))}\n"
     try:
         log = session.state_dir / "shardlift.log"
@@ -273,7 +265,7 @@ def _save_traceback(error: BaseException, session: Session) -> Path:
             sink = os.open(
                 log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK, PRIVATE_FILE_MODE
             )
-    except (OSError, ShardliftError):
+    except OSError, ShardliftError:
         try:
             sink, name = tempfile.mkstemp(prefix="shardlift-", suffix=".log")
         except OSError:

@@ -1,7 +1,5 @@
 """Tracking of compared and skipped requests, including the reason for each skip."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Normalization that makes application queries repeatable, whether read from a file or captured from the cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

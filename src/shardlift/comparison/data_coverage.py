@@ -1,7 +1,5 @@
 """Measurement of how much data a comparison used, and of what another run needs to use the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 

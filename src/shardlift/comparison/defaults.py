@@ -1,7 +1,5 @@
 """Comparison of the defaults that two engine versions report."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

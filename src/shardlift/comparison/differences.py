@@ -3,8 +3,6 @@
 Anything that also differs between two runs on the old version is ignored as noise.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The fields of an index mapping, and their values in documents."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

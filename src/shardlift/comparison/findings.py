@@ -1,7 +1,5 @@
 """Grouping of query differences into findings: one per cause, each with an example and a remedy."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The pass or fail decision for a comparison, based on the finding types that the operator selected."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from shardlift.errors import UsageError

@@ -4,8 +4,6 @@ Deprecated syntax is included, because older applications still use it. A query 
 compared.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

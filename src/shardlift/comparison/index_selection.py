@@ -1,7 +1,5 @@
 """Selection of the indices and settings to copy for a comparison, and the host capacity that they need."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

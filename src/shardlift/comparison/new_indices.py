@@ -4,8 +4,6 @@ A definition is the JSON text of an index's mappings, aliases and flat settings.
 location. Values stay hidden, because filters, scripts, synonyms and `null_value` can contain user data.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any

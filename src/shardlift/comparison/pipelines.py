@@ -3,8 +3,6 @@
 Stored documents have already passed through their pipeline, so some of them are unusable as input.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Document and query values are masked. A word is kept only if it is known not to 
 index mappings (the `names` parameter) or from the query's structure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from typing import Any

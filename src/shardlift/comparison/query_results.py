@@ -1,7 +1,5 @@
 """Conversion of queries to HTTP requests, and of responses to comparable results."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Routing of application queries to the indices and filtered aliases in the sandbox."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import replace

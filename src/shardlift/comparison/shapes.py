@@ -1,7 +1,5 @@
 """The shape of a query: its field names, operators and types, with `?` for each value."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The cluster's stored objects, adapted for the sandbox, and the queries that exercise them."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

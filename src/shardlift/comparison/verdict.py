@@ -1,7 +1,5 @@
 """The verdict of a comparison, and the commands that repeat or complete it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

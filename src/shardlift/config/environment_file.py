@@ -3,8 +3,6 @@
 It lets CLI commands that run as root read the same settings as the systemd service.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

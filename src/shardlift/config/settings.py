@@ -1,7 +1,5 @@
 """Settings from `SHARDLIFT_*` environment variables. A test keeps docs/settings.md in sync with them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches

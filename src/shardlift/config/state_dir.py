@@ -5,8 +5,6 @@ the state directory to reach their node directory, engine and JVM. In that case 
 0711, so that other users can traverse but not list them. See docs/dev/decisions/files.md.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -21,13 +19,12 @@ from datetime import datetime
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import platformdirs
+lazy from filelock import FileLock, Timeout
 
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.messages.remedy import advise
-
-if TYPE_CHECKING:  # slow to import, and commands that only query a server need no lock
-    from filelock import FileLock
 
 SYSTEM_STATE_DIR = Path("/var/lib/shardlift")
 SYSTEM_SETTINGS = Path("/etc/shardlift.env")  # settings of the service, which uses the system state directory
@@ -87,8 +84,6 @@ def get_default_state_dir() -> Path:
     """
     if os.geteuid() == 0 or (SYSTEM_STATE_DIR.exists() and SYSTEM_STATE_DIR.stat().st_uid == os.geteuid()):
         return SYSTEM_STATE_DIR
-    import platformdirs  # noqa: PLC0415 - as above
-
     return platformdirs.user_data_path("shardlift", appauthor=False)
 
 
@@ -141,8 +136,6 @@ def load_state_dir_id(home: Path) -> str:
 
 def create_file_lock(path: Path) -> FileLock:
     """Return a lock on a file that only Shardlift's user can open, so that no other user can hold it."""
-    from filelock import FileLock  # noqa: PLC0415 - as above
-
     _restrict_mode(path, PRIVATE_FILE_MODE)
     # With a soft lock, a killed process would lock the directory forever. An error is preferable.
     return FileLock(path, mode=PRIVATE_FILE_MODE, fallback_to_soft=False)
@@ -151,8 +144,6 @@ def create_file_lock(path: Path) -> FileLock:
 @contextmanager
 def hold_server_lock(state_dir: Path) -> Iterator[None]:
     """Lock the state directory against other servers. Raises BusyError if a server is already using it."""
-    from filelock import Timeout  # noqa: PLC0415 - as above
-
     lock = create_file_lock(state_dir / "serve.lock")
     try:
         lock.acquire(timeout=0)
@@ -173,7 +164,7 @@ def _describe_lock_holder(state_dir: Path) -> str:
             f"{state_dir} has been served by process {holder['pid']} on {holder['host']} since {holder['since']}, "
             f"at {holder['url']}"
         )
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return f"{state_dir} is being served by another process"
 
 
@@ -418,7 +409,7 @@ def _is_too_permissive(path: Path, max_mode: int) -> bool:
     """
     try:
         file_stat = path.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     is_not_link = stat.S_ISDIR(file_stat.st_mode) or (not stat.S_ISLNK(file_stat.st_mode) and file_stat.st_nlink == 1)
     return (

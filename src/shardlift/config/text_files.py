@@ -1,11 +1,10 @@
 """Readers for text and secret files that handle byte order marks, UTF-16 and Latin-1 comments."""
 
-from __future__ import annotations
-
 import codecs
 import sys
 from pathlib import Path
 from typing import Any
+lazy import tomllib
 
 from shardlift.errors import UsageError
 
@@ -45,8 +44,6 @@ def detect_wide_encoding(content: bytes) -> str | None:
 
 def parse_toml(content: bytes) -> dict[str, Any]:
     """Parse the content of a TOML file. Raises ValueError if it is invalid."""
-    import tomllib  # noqa: PLC0415 - slow to import, and rarely needed
-
     try:
         return tomllib.loads(decode_text(content, "#"))
     except RecursionError:

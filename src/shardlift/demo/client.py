@@ -1,7 +1,5 @@
 """A cluster client that fails over to the next node, like a typical application client."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

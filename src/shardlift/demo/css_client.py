@@ -1,7 +1,5 @@
 """A minimal CSS API client that signs requests with an access key and secret key, like third-party tools."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

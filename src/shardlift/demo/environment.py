@@ -1,7 +1,5 @@
 """Setup and teardown of the demo's state directory, cluster and documents."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
@@ -11,7 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import platformdirs
 from rich.console import Console
@@ -33,7 +30,6 @@ from shardlift.model import Cluster, Image, InstanceType, Strategy
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
 from shardlift.service.service import Service
 
-T = TypeVar("T")
 Echo = Callable[[str], None]
 
 _WARMUP_TIMEOUT_S = 60.0
@@ -73,7 +69,7 @@ class DemoEnvironment:
 
 
 @dataclass(frozen=True, slots=True)
-class LoadTestResult(Generic[T]):
+class LoadTestResult[T]:
     """The result and duration of an action run under load, with the client's measurements."""
 
     result: T
@@ -188,7 +184,7 @@ async def _remove_cluster(service: Service, cluster: Cluster) -> None:
             await driver.delete_node(node)
 
 
-async def run_under_load(
+async def run_under_load[T](
     environment: DemoEnvironment, action: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
 ) -> LoadTestResult[T]:
     """Run the `action` callback under write and search load, then verify the written documents.

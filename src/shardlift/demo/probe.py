@@ -4,8 +4,6 @@ Requests start on schedule even if earlier ones are still pending, and latency i
 stall therefore shows in every request that it affects, not only in the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

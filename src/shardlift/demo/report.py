@@ -1,7 +1,5 @@
 """The demo's final report, with its measurements and any problems."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.demo.environment import LoadTestResult

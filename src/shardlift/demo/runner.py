@@ -1,7 +1,5 @@
 """The entry point of the demo."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -10,7 +8,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from rich.console import Console
 from rich.table import Table
@@ -26,7 +23,6 @@ from shardlift.tls.contexts import create_client_tls_context
 
 __all__ = ["DemoOptions", "cancel_on_sigterm", "run_demo", "upgrade_under_load"]
 
-T = TypeVar("T")
 
 _UPGRADE_TIMEOUT_S = 3600.0
 # These engines run for only a minute or two. JIT optimization and heap pre-touching would take much of that time.
@@ -63,7 +59,7 @@ async def _set_up_and_upgrade(options: DemoOptions, echo: Echo) -> DemoReport:
         return await upgrade_under_load(environment, options, echo)
 
 
-async def cancel_on_sigterm(work: Awaitable[T]) -> T:
+async def cancel_on_sigterm[T](work: Awaitable[T]) -> T:
     """Await `work`, and cancel it if the process receives SIGTERM.
 
     As with Ctrl-C, the cancellation lets the demo stop its engines before it exits.

@@ -1,7 +1,5 @@
 """Sample documents for the demo. They are deterministic, so that every run moves the same data."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Runs `shardlift serve` as a separate process during the demo."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Verification that every acknowledged document exists on every shard copy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

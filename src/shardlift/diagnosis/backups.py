@@ -1,7 +1,5 @@
 """The backup that precedes a recovery: what it must contain, and the commands that write it. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from shardlift.diagnosis.compatibility import needs_legacy_layout

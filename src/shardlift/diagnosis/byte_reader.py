@@ -1,7 +1,5 @@
 """Bounds-checked reading of untrusted binary data."""
 
-from __future__ import annotations
-
 
 class FormatError(ValueError):
     """A file is truncated, corrupt or in an unknown format."""

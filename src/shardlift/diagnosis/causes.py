@@ -1,7 +1,5 @@
 """Detection of the causes of a node's startup failure, based on its files and log. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

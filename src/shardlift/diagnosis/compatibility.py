@@ -1,7 +1,5 @@
 """Compatibility checks between a release and a node's data and configuration. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.diagnosis.evidence import InstalledPlugin, NodeEvidence

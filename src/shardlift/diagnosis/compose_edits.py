@@ -3,8 +3,6 @@
 This module does not modify any files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 The files are read in a temporary container of the node's own image, with its volumes mounted read-only.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The commands that recover the nodes of a Compose project."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -1,14 +1,12 @@
 """Parsing of the data path evidence collected by `hosts/agent/shell/evidence.sh`."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from shardlift.diagnosis.byte_reader import ChecksumError, FormatError
-from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, Evidence
+from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence
 from shardlift.diagnosis.metadata_files import parse_commit, parse_index_state, parse_node_state
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
 from shardlift.messages.formatting import pluralize
@@ -24,7 +22,7 @@ _LAST_RELEASE_6 = EngineRelease(EngineKind.ELASTICSEARCH, Version(6, 8, 23))
 FetchIndexPage = Callable[[str], Awaitable[AgentResponse]]
 
 
-async def add_data_evidence(
+async def add_data_evidence[Evidence: NodeEvidence](
     node: Evidence, paths: Sequence[str], response: AgentResponse, fetch_page: FetchIndexPage
 ) -> Evidence:
     """Return a copy of the node's evidence with its data paths and indices added.

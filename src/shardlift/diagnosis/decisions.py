@@ -5,8 +5,6 @@ upgrade the data. Once the node is running, Shardlift can check and rehearse the
 older than that release. It is newer if the cluster has left that release behind, or if that release would not start.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The commands do not include the rest of the file, which may contain secrets.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

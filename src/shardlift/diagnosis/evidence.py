@@ -1,11 +1,8 @@
 """Data classes for the evidence collected about a node. A value of None always means unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TypeVar
 
 from shardlift.model import ObservedIndex, Version
 from shardlift.releases.engine_release import EngineRelease
@@ -222,6 +219,3 @@ class NodeEvidence:
     def seed_hosts(self) -> tuple[str, ...]:
         listed = self.settings.get("discovery.seed_hosts") or self.settings.get("discovery.zen.ping.unicast.hosts", "")
         return () if self.is_single_node else tuple(filter(None, (host.strip(" \"'") for host in listed.split(","))))
-
-
-Evidence = TypeVar("Evidence", bound=NodeEvidence)

@@ -1,7 +1,5 @@
 """The entry points of a diagnosis. They connect to the hosts, read the evidence, and return the advice."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -70,7 +68,7 @@ class Examination:
         steps = [
             step for node, decision in down for step in UnitRunbook(node, decision, self.backup_suffix).iter_steps()
         ]
-        return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
+        return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions, strict=True)), steps, self.images)
 
     async def diagnose_project(self, project: ComposeProject) -> Diagnosis:
         connection = ComposeConnection(self.ssh_access, project, self.settings)
@@ -89,4 +87,4 @@ class Examination:
             steps = await ComposeRunbook(services, self.backup_suffix).list_steps(down)
         finally:
             await connection.close()
-        return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
+        return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions, strict=True)), steps, self.images)

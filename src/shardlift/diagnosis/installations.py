@@ -1,7 +1,5 @@
 """Parsing of the installation and configuration evidence collected by `hosts/agent/shell/evidence.sh`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
@@ -9,7 +7,7 @@ from pathlib import PurePosixPath
 
 from shardlift.diagnosis.byte_reader import FormatError
 from shardlift.diagnosis.data_paths import decode_content, decode_text
-from shardlift.diagnosis.evidence import Evidence, InstalledPlugin, NodeEvidence, ServiceState
+from shardlift.diagnosis.evidence import InstalledPlugin, NodeEvidence, ServiceState
 from shardlift.diagnosis.metadata_files import parse_keystore_header
 from shardlift.diagnosis.progress import parse_traces
 from shardlift.errors import DriverError
@@ -27,7 +25,7 @@ _DEMO_GUARD_LINE = re.compile(rf"(?m)^{re.escape(DEMO_GUARD)}$\n?".encode())
 _LOOP_RESTARTS = 2  # after a single crash, the node may just be starting again
 
 
-def add_installation_evidence(
+def add_installation_evidence[Evidence: NodeEvidence](
     node: Evidence,
     engine: EngineKind,
     response: AgentResponse,

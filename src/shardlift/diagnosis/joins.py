@@ -1,12 +1,10 @@
 """Detection of running nodes whose cluster refuses their version."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
-from shardlift.diagnosis.evidence import Evidence, ServiceState
+from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.engine_logs.failure_cause import sanitize_log_text
 from shardlift.errors import DriverError
@@ -39,7 +37,7 @@ def find_join_refusal(log: Sequence[str]) -> str:
     return sanitize_log_text(refusal)
 
 
-async def add_join_refusals(
+async def add_join_refusals[Evidence: NodeEvidence](
     nodes: Sequence[Evidence], read_log: Callable[[Evidence], Awaitable[Sequence[str]]]
 ) -> list[Evidence]:
     """Check each running node that may be older than another. `read_log` returns its current process's log."""

@@ -1,7 +1,5 @@
 """The steps that carry a systemd node's secure settings over to an older release. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.diagnosis import steps

@@ -1,7 +1,5 @@
 """Which of the examined nodes form a cluster, and which release that cluster requires. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.diagnosis.evidence import NodeEvidence

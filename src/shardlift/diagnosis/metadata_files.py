@@ -4,8 +4,6 @@ The engines write these files with Lucene's `CodecUtil` header and checksum foot
 `PersistedClusterStateService`, `MetadataStateFormat` and `KeyStoreWrapper`.
 """
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import dataclass
 
@@ -55,7 +53,7 @@ def parse_index_state(content: bytes) -> ObservedIndex:
     indices = _decode_state(content, "settings")
     try:
         (index,) = parse_indices({"metadata": {"indices": indices}})
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         raise FormatError("it has no index settings") from None
     if index.created_on is None:
         raise FormatError("it has no creation version")

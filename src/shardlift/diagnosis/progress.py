@@ -4,8 +4,6 @@ Shardlift stores no diagnosis, so this relies on the files that the steps leave.
 node metadata. A file that is older than that belongs to a recovery that has ended.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import zlib

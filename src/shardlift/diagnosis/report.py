@@ -1,7 +1,5 @@
 """The result of a diagnosis: a verdict for each node, and one list of steps for all of them. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The cause of a systemd unit's restart loop, after a recovery step has stopped the unit. Performs no I/O."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Python has no maintained decoder. This one follows https://github.com/FasterXML/
 what the decoded fields never contain: shared values, floating-point and big numbers, and binary data.
 """
 
-from __future__ import annotations
-
 from shardlift.diagnosis.byte_reader import ByteReader, FormatError
 
 _HEADER = b":)\n"

@@ -1,7 +1,5 @@
 """The steps that an operator runs to recover a node, and the parts that all installation types share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

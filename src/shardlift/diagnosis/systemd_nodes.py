@@ -1,7 +1,5 @@
 """Collection of evidence about nodes that systemd runs, through the host agent."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from functools import partial
@@ -196,7 +194,7 @@ def _matches_settings(paths: tuple[str, ...], node: UnitEvidence) -> bool:
     configured = [value.strip() for value in node.settings.get("path.data", "").split(",") if value.strip()]
     if not configured:
         return True
-    return len(configured) == len(paths) and all(map(_matches_value, paths, configured))
+    return len(configured) == len(paths) and all(map(_matches_value, paths, configured, strict=True))
 
 
 def _matches_value(path: str, value: str) -> bool:

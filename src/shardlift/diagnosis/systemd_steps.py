@@ -1,7 +1,5 @@
 """The recovery steps for a node that runs as a systemd unit. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from shardlift.diagnosis import steps

@@ -1,7 +1,5 @@
 """The Shardlift commands that finish the upgrade once the nodes are running again. Performs no I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Request body buffering for middleware that must read the body before the route does."""
 
-from __future__ import annotations
-
 from starlette.types import Message, Receive
 
 

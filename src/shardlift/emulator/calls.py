@@ -1,7 +1,5 @@
 """Names of the CSS API operations, as used by faults and the request journal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from fastapi.routing import APIRoute

@@ -1,7 +1,5 @@
 """Emulator-only routes for the request journal and for resetting the emulator."""
 
-from __future__ import annotations
-
 from typing import Annotated, Protocol, cast
 
 from fastapi import APIRouter, Query, Request

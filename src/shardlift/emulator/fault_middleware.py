@@ -1,7 +1,5 @@
 """Fault injection for CSS API responses: errors, delays and dropped connections."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Requests to add, list and clear faults on simulated clusters."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The /api/v1/faults routes, which manage faults on simulated clusters."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from fastapi import APIRouter, FastAPI, Path, Query

@@ -1,7 +1,5 @@
 """Emulation of the identity service (IAM, Keystone v3) that issues password-based tokens to CSS clients."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 Patch images allow testing the CSS upgrade type `same`. Custom images let tests use the same image names as production.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import re

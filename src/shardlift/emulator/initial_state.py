@@ -1,7 +1,5 @@
 """The emulator's initial state, saved at startup and restored on reset."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.emulator.fault_requests import get_simulated_clusters

@@ -1,7 +1,5 @@
 """The request journal, which records CSS API requests for tests to assert on."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from contextlib import suppress
@@ -103,6 +101,6 @@ def _parse_body(text: str) -> object:
     try:
         parsed = json.loads(text)
         to_json(parsed)  # deep nesting or invalid Unicode fails here instead of breaking the whole list
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text or None
     return parsed

@@ -3,12 +3,12 @@
 pytest loads plugins on every run. To keep startup fast, the emulator is imported only when a test requests the fixture.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, NamedTuple
+
+lazy from shardlift.emulator.testing import emulator, renew
 
 if TYPE_CHECKING:
     import pytest
@@ -40,8 +40,6 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
     """A CSS API emulator with a fresh cluster. Tests with the same options and settings share one server."""
-    from shardlift.emulator.testing import emulator, renew  # noqa: PLC0415 - slow to import
-
     markers = reversed(list(request.node.iter_markers(_MARKER)))  # a test's marker overrides its module's
     options = {name: value for marker in markers for name, value in marker.kwargs.items()}
     running = _running.setdefault(request.config, {})

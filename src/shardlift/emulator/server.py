@@ -1,7 +1,5 @@
 """The emulator server and its simulated cluster, used by `shardlift emulate` and the pytest fixture."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import shlex

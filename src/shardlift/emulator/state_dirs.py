@@ -1,7 +1,5 @@
 """Temporary state directories for emulators."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

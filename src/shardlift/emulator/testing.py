@@ -4,8 +4,6 @@ With pytest, request the `css_emulator` fixture. Otherwise, use `with emulator()
 examples of both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

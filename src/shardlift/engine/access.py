@@ -1,7 +1,5 @@
 """TLS setup for cluster connections, and diagnosis of connection failures."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import ssl
@@ -116,9 +114,7 @@ def fetch_certificate_chain(url: str) -> list[bytes]:
             socket.create_connection((parts.hostname or "", parts.port or 443), _CONNECT_TIMEOUT_S) as plain,
             context.wrap_socket(plain, server_hostname=parts.hostname) as secure,
         ):
-            # This method is public since Python 3.13, and available on `_sslobj` since 3.10.
-            sent = secure._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
-            return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in sent]
+            return secure.get_unverified_chain()
     except OSError as error:
         raise diagnose_connection_error(url, error) from None
 

@@ -4,8 +4,6 @@ The security configuration contains LDAP bind passwords and signing keys. The re
 authentication types and flags, so these secrets never leave the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.engine.calls import Call, join_fields

@@ -1,16 +1,12 @@
 """Definitions of the REST requests sent to a cluster. `filter_path` keeps responses small on large clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from urllib.parse import quote
 
 from shardlift.model import Health, IndexBody, Move, ShardCopy
-
-T = TypeVar("T")
 
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_TIMEOUT_S = 120.0
@@ -76,7 +72,7 @@ class Call:
 class Requester(Protocol):
     """A callable that sends a request and parses the response. Raises EngineError."""
 
-    def __call__(self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
+    def __call__[T](self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
 
 
 class CallError(Exception):

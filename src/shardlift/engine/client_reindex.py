@@ -1,7 +1,5 @@
 """Client-side reindexing, for engines without the reindex module."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Construction of REST clients from a cluster's connection settings."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -5,12 +5,9 @@ Management (ISM) policies need separate requests: the cluster state lists only a
 in an index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from typing import TypeVar
 from urllib.parse import quote
 
 from shardlift.engine import calls, parsers
@@ -21,8 +18,6 @@ from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind, PolicyStep
-
-T = TypeVar("T")
 
 _EXTRA_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
@@ -68,7 +63,7 @@ class RestObjects:
         unreadable: list[str] = []
         errors: dict[str, str] = {}
 
-        async def fetch_optional(call: Call, read: Callable[[Json], T], description: str) -> T | None:
+        async def fetch_optional[T](call: Call, read: Callable[[Json], T], description: str) -> T | None:
             try:
                 return await self._fetch(call, read)
             except EngineError as error:

@@ -10,8 +10,6 @@ probes therefore gets the whole timeout, and at most two others follow a node th
 never sent again once it may have arrived, unless it is `Effect.REPEATABLE`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from http import HTTPStatus

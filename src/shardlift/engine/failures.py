@@ -1,7 +1,5 @@
 """Descriptions of failed requests and of the engine's error responses."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 The REST API is not used, because OpenSearch reports these dates only to administrators.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ wrong, and settings sent to it would have no effect. Each node's cluster UUID is
 request, and again after any gap long enough for a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping

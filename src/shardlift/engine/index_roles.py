@@ -1,7 +1,5 @@
 """Reading of the index privileges in Elasticsearch's roles. The API omits roles from roles.yml and from API keys."""
 
-from __future__ import annotations
-
 from shardlift.engine.calls import Call
 from shardlift.engine.failures import extract_missing_privilege, format_engine_error
 from shardlift.engine.read_filters import SECURITY_API_ERRORS, UNSECURED

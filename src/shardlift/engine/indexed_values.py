@@ -1,7 +1,5 @@
 """Searches for the values that an index has indexed, as opposed to the `_source` that it stores."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Index operations on a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Mapping, Sequence
@@ -273,7 +271,7 @@ class RestIndices:
     async def _fetch_versions(self) -> frozenset[Version]:
         try:
             versions = parsers.parse_versions(await self._transport.request(calls.VERSIONS))
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             versions = frozenset()
         if not versions:
             raise EngineError("GET /_nodes: no node reported its version")

@@ -4,8 +4,6 @@ The cluster state reports the ILM step of each index to any account that may mon
 and ISM, need an explain request, which has a permission of its own.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from shardlift.engine.calls import Call, Requester

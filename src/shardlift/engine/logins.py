@@ -4,8 +4,6 @@ An Elasticsearch node without a master cannot read its security index, and retur
 One node's refusal therefore proves nothing, and neither does that of a node that is starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ A snapshot of a mounted index has its metadata, but no files. So the index can b
 it was mounted from exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -54,7 +52,7 @@ async def search_mount_sources(
         try:
             async with active_timeout(timeout_s):
                 return await _fetch_sources(engine, repository, mounts)
-        except (EngineError, TimeoutError):
+        except EngineError, TimeoutError:
             return None
 
     try:

@@ -4,8 +4,6 @@ A node without `node.name` takes its host name, which in a container is the cont
 Tasks refer to nodes by name, so the client replaces the reported name with the one stored for the node ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Probes that find out which node responds at a URL."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

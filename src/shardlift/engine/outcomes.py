@@ -5,8 +5,6 @@ any other exception, including a cancellation, and after a crash, the change may
 the old state does not rule that out. See docs/dev/decisions/outcomes.md.
 """
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 

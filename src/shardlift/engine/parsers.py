@@ -3,8 +3,6 @@
 They raise LookupError, TypeError or ValueError if the JSON has an unexpected structure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -3,8 +3,6 @@
 A process never changes its plugins, and each process has a new ephemeral ID. All clients therefore share one cache.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

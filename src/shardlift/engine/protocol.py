@@ -1,7 +1,5 @@
 """The interface to a cluster's REST API, implemented by `engine.rest` and, for simulations, `simulator.engine`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from typing import Any, Protocol, Self
 

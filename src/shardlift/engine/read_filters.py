@@ -4,8 +4,6 @@ Field filters and masking do not affect document counts, so they can only be det
 API returns an unexpected response, the filters are reported as unknown rather than absent.
 """
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 

@@ -6,13 +6,11 @@ major version. OpenSearch does not, so Shardlift's rules evaluate the raw data i
 Some requests can fail because a read-only account lacks the privileges. Their data is then reported as unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import date, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.engine.authentication import build_security_config_call, find_api_prefix, parse_domains, parse_realms
 from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, ROOT, STATS, Call, Requester
@@ -23,8 +21,6 @@ from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode,
 from shardlift.model.templates import TemplateDefinition
 from shardlift.releases.build_dates import parse_build_date
 from shardlift.releases.dates import needs_build_date
-
-T = TypeVar("T")
 
 _SECURITY_PLUGIN = "opensearch-security"
 _FIELDS = ("level", "message", "url", "resolve_during_rolling_upgrade", "_meta.reindex_required", "_meta.actions")
@@ -62,7 +58,7 @@ async def fetch_readiness(
     """Fetch the upgrade readiness data. `known` contains the templates already read from the cluster state."""
     unread: dict[str, str] = {}
 
-    async def fetch_optional(call: Call, read: Callable[[Any], T], *, wanted: bool) -> T | None:
+    async def fetch_optional[T](call: Call, read: Callable[[Any], T], *, wanted: bool) -> T | None:
         if not wanted:
             return None
         try:

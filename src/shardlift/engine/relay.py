@@ -1,7 +1,5 @@
 """Connects to nodes through a relay instead of the network, for containers without a published port."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -4,15 +4,13 @@ Requests are defined in `engine.calls`, sent to an available node by `engine.tra
 functions in `engine.parsers`. Engine capabilities are derived from the version, never by probing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from http import HTTPStatus
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.engine import calls, explanations, parsers
 from shardlift.engine.authentication import find_api_prefix
@@ -54,8 +52,6 @@ from shardlift.model.observation import Members
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.timing.clock import SystemClock
-
-T = TypeVar("T")
 
 _PING_TIMEOUT_S = 2.0
 DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
@@ -110,7 +106,7 @@ class RestEngine(RestSnapshots, Engine):
         state_call = calls.build_metadata_call(templates=readiness)
         known_ids = dict(self._transport.names.ids)
         health = await self.fetch_health()  # first, so that the request with the long timeout goes to a live node
-        (members, elected), routing, metadata, settings, stats, running, work = await asyncio.gather(
+        (members, elected), routing, metadata, settings, stats, (running, work) = await asyncio.gather(
             self._fetch_members(),
             self._fetch(
                 calls.ROUTING, lambda state: (parsers.parse_shard_copies(state), parsers.parse_node_names(state))
@@ -121,8 +117,10 @@ class RestEngine(RestSnapshots, Engine):
             if readiness
             else self.fetch_settings(defaults=True),
             self._fetch_optional(self._transport.request(calls.STATS_WITH_SIZES)),
-            self._fetch_optional(self._fetch(calls.RUNNING_SNAPSHOTS, parsers.count_running_snapshots)),
-            self._fetch_optional(self._fetch_running_work()),
+            asyncio.gather(  # `gather` keeps the types of six results at most
+                self._fetch_optional(self._fetch(calls.RUNNING_SNAPSHOTS, parsers.count_running_snapshots)),
+                self._fetch_optional(self._fetch_running_work()),
+            ),
         )
         if self._transport.names.ids != known_ids:  # the other responses may have an emptied node's reported name
             return await self.observe(
@@ -511,7 +509,7 @@ class RestEngine(RestSnapshots, Engine):
         elasticsearch = [version for version in versions if parsers.infer_engine(version) is EngineKind.ELASTICSEARCH]
         return min(elasticsearch, default=None)
 
-    async def _fetch(self, call: Call, read: Callable[[Any], T]) -> T:
+    async def _fetch[T](self, call: Call, read: Callable[[Any], T]) -> T:
         body = await self._transport.request(call)
         return (
             await asyncio.to_thread(_parse_response, call, read, body)
@@ -519,7 +517,7 @@ class RestEngine(RestSnapshots, Engine):
             else _parse_response(call, read, body)
         )
 
-    async def _fetch_optional(self, reading: Awaitable[T]) -> T | None:
+    async def _fetch_optional[T](self, reading: Awaitable[T]) -> T | None:
         """Await a request and return None if it fails. The rules treat None as unknown."""
         try:
             return await reading
@@ -533,7 +531,7 @@ async def fetch_node_name(transport: Transport, endpoint: str, timeout_s: float 
     try:
         (node,) = (await transport.query_node(endpoint, calls.OWN_NAME, timeout_s=timeout_s))["nodes"].values()
         return str(node["name"])
-    except (EngineError, LookupError, TypeError, ValueError, AttributeError):
+    except EngineError, LookupError, TypeError, ValueError, AttributeError:
         return None
 
 
@@ -547,7 +545,7 @@ def _require_unique_names(nodes: tuple[ObservedNode, ...]) -> None:
             raise SameNameError(name, sorted(duplicates))
 
 
-def _parse_response(call: Call, read: Callable[[Any], T], body: Any) -> T:
+def _parse_response[T](call: Call, read: Callable[[Any], T], body: Any) -> T:
     """Apply a parser to a response body. Raises EngineError, naming the request, if the structure is unexpected."""
     try:
         return read(body)

@@ -4,8 +4,6 @@ Restore progress comes entirely from the engine. The routing table lists the pri
 the recovery API lists those whose recovery has started.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence

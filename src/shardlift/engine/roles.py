@@ -3,8 +3,6 @@
 They are tested against real clusters with security enabled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from shardlift.model import EngineKind

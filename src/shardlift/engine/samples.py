@@ -1,7 +1,5 @@
 """Reads index definitions, documents and running searches from a real cluster, for version comparisons."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ Listing is therefore fast, but has no timestamps and is sorted by name. The mast
 even if the files are gone. Only a snapshot's details show its age and prove that it still exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re
@@ -15,7 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from shardlift.cache import Cache
@@ -49,8 +47,6 @@ from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared_storage
 from shardlift.timing.deadlines import active_timeout
-
-T = TypeVar("T")
 
 _EXTRA_TIMEOUT_S = 30.0
 _FAILED = frozenset({500})
@@ -168,10 +164,10 @@ class RestSnapshots(ABC):
     repository_s = _EXTRA_TIMEOUT_S
 
     @abstractmethod
-    async def _fetch(self, call: Call, read: Callable[[Any], T]) -> T: ...
+    async def _fetch[T](self, call: Call, read: Callable[[Any], T]) -> T: ...
 
     @abstractmethod
-    async def _fetch_optional(self, reading: Awaitable[T]) -> T | None: ...
+    async def _fetch_optional[T](self, reading: Awaitable[T]) -> T | None: ...
 
     @abstractmethod
     async def _supports_closed_indices(self) -> bool:
@@ -388,7 +384,7 @@ class RestSnapshots(ABC):
             if result is not None:
                 raise result
 
-    async def _query_repository(self, call: Call, read: Callable[[Any], T]) -> T:
+    async def _query_repository[T](self, call: Call, read: Callable[[Any], T]) -> T:
         """Send a request that reads a repository. Repository errors are not retried, because all nodes would fail."""
         response: T | str = await self._fetch(
             replace(call, accepted_statuses=_FAILED),

@@ -6,19 +6,15 @@ Elasticsearch 9.5 instead refuses `_cluster/state` and `_cluster/health` with st
 always fail with that status, so they need no guard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from http import HTTPStatus
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from shardlift.engine.failures import CLUSTER_BLOCK
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import ClusterSettings, Observation, ObservedHealth, ShardCopy
 from shardlift.model.observation import Members
-
-T = TypeVar("T")
 
 NOT_RECOVERED = "the cluster state is not recovered yet"
 GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then try again"
@@ -58,7 +54,7 @@ class ClusterStateGuard:
         return observation
 
 
-async def _explain_block(read: Awaitable[T]) -> T:
+async def _explain_block[T](read: Awaitable[T]) -> T:
     """Await a read. A node that has no master yet reports both blocks, and then keeps its own error."""
     try:
         return await read

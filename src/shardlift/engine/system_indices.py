@@ -1,7 +1,5 @@
 """The requests that rebuild an OpenSearch system index. No error message contains a document's source."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing

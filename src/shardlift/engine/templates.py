@@ -1,7 +1,5 @@
 """Reads the complete definitions of templates from the cluster state, which needs only the monitoring permission."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any

@@ -4,8 +4,6 @@ Redirects are errors, because they lead to an address that the user did not spec
 Responses from a different cluster are rejected (`engine.identity`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping
@@ -203,7 +201,7 @@ class Transport:
             return {}
         try:
             body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE_RESPONSE_LENGTH else json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             if success:
                 raise CallError(f"{name} returned a response that is not JSON", may_be_applied=True) from None
             body = None

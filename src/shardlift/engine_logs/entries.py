@@ -1,7 +1,5 @@
 """Pure functions that split engine and Dashboards logs into entries, for both text and JSON layouts."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -112,7 +110,7 @@ def _parse_json(line: str) -> LogEntry | None:
         return None
     try:
         fields = json.loads(line, strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     trace = fields.get("stacktrace") or fields.get("error.stack_trace") or ""
     text = "\n".join((str(fields.get("message", "")), *map(str, trace if isinstance(trace, list) else [trace])))

@@ -4,8 +4,6 @@ The cause is chosen by line position and output structure, so unknown messages a
 specific wording only remove noise, or separate a cause from its later symptoms.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Password masking for log lines. Engines log their JVM arguments, and quote lines that they cannot parse."""
 
-from __future__ import annotations
-
 import re
 
 _NAME = r"(?:password|passphrase|secret|token|(?:access|api|encryption)_?key)(?:[_.-][\w.-]{0,64})?"

@@ -1,7 +1,5 @@
 """Keeps a task waiting while the cluster rejects its credentials, until an operator replaces them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from http import HTTPStatus

@@ -7,8 +7,6 @@ the cluster rejects every settings update.
 Removing such settings before the upgrade is not enough, because Index State Management (ISM) recreates its settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import structlog

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ARG002  # the unused arguments are for subclasses
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from dataclasses import replace
 from typing import Protocol

@@ -6,13 +6,10 @@ change's result. Otherwise, the change counts as lost when it can no longer be p
 time, so no deletion may depend on it. See docs/dev/decisions/outcomes.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 import structlog
 
@@ -34,7 +31,6 @@ from shardlift.store.journal import Journal
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.timing.deadlines import Deadline
 
-T = TypeVar("T")
 Check = Callable[[], Awaitable[bool]]
 
 REPOSITORIES = "repositories"
@@ -68,7 +64,7 @@ class ChangeSender:
     def from_journal(cls, journal: Journal, engine: Engine) -> ChangeSender:
         return cls(engine, journal.pending_changes, journal.lease.check)
 
-    async def send(
+    async def send[T](
         self, change: ClusterChange, request: Callable[[], Awaitable[T]], is_applied: Check | None = None
     ) -> T | None:
         """Make a change with one call of `request`. Returns its result, or None if only a read has confirmed it.

@@ -4,8 +4,6 @@ A record writes its key, and then reads the settings from the master. It owns th
 master orders the writes, so two records cannot both succeed. docs/dev/decisions/leases.md has the reasons.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random
@@ -90,7 +88,7 @@ class ClusterClaim:
                 ):
                     await self._compete(self._create_sender(engine))
             yield
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             await self._withdraw()
             raise
 

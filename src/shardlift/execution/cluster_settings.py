@@ -1,7 +1,5 @@
 """Cluster settings that are changed temporarily during a task and restored afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from shardlift.engine.protocol import Engine

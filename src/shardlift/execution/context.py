@@ -1,7 +1,5 @@
 """Contexts, results and exceptions shared by the executor and its sub-steps."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 

@@ -6,14 +6,12 @@ changes the order or repeats an effect on a host (invariant 1). The journal acce
 holds the cluster lease (invariant 2).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import NoReturn, Protocol, TypeVar
+from typing import NoReturn, Protocol
 
 import structlog
 
@@ -60,8 +58,6 @@ _INTERRUPTIONS = (
     OutdatedChecksError,
     SharedShardError,
 )
-
-T = TypeVar("T")
 
 
 class DeferCallback(Protocol):
@@ -160,7 +156,7 @@ class Executor:
             raise AbortedError("an operator aborted the task")
         try:
             await self._run.retry(lambda: prepare_task(context, self._task))
-        except (EngineError, DriverError, FencedError, StoreError, AbortedError):
+        except EngineError, DriverError, FencedError, StoreError, AbortedError:
             raise
         except ShardliftError as error:
             await self._fail_unstarted_step(first, SubStep.DATA_MIGRATION, error)
@@ -247,7 +243,7 @@ class Executor:
                 await self._run.record_node_address(plan, plan.host.address)
                 raise NewExecutorNeededError
 
-    async def _run_between_steps(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _run_between_steps[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Run an operation between sub-steps, and record any failure against the next sub-step."""
         try:
             return await work()

@@ -3,8 +3,6 @@
 A task can wait here indefinitely, because no node is half-upgraded.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.errors import EngineError

@@ -5,8 +5,6 @@ that time, clients would assume that the cluster is idle. The journal therefore 
 transaction. Until then, its progress marks the work as done, so that a restarted executor does not repeat it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime

@@ -4,12 +4,9 @@ Each removal is first written to the undo log. The node is added back when it is
 a crash, the next process that leases the cluster does this. A node that is down is never added back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import HookError
@@ -20,8 +17,6 @@ from shardlift.model import Cluster, Node, TrafficHook
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.timing.clock import Clock
-
-T = TypeVar("T")
 
 _TRIES = 3
 _PAUSE_S = 0.5
@@ -113,7 +108,7 @@ class ClusterLoadBalancer:
     async def count_sessions(self, node: Node) -> int | None:
         return await self._require_client().count_sessions(node)
 
-    async def _retry(self, action: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, action: Callable[[], Awaitable[T]]) -> T:
         """Retry a hook call a few times, because a load balancer can be unavailable for a second while it reloads."""
         for _ in range(_TRIES - 1):
             self.journal.lease.check()

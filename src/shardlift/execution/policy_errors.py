@@ -1,7 +1,5 @@
 """The lifecycle policies that have failed during a task, or that it has left unable to continue."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from shardlift.engine.protocol import Engine

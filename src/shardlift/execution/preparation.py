@@ -5,13 +5,11 @@ task's first stage. Repeating it is safe and fast: packages stay on the hosts, a
 day.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
@@ -31,8 +29,6 @@ from shardlift.model.wait import STAGES
 from shardlift.planning.rules.registry import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.dates import needs_build_date
-
-T = TypeVar("T")
 
 
 async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
@@ -143,7 +139,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         )
 
 
-async def run_with_host_progress(
+async def run_with_host_progress[T](
     context: ClusterContext, task: Task, work: Coroutine[Any, Any, T], progress: RequestProgress | None = None
 ) -> T:
     """Run host preparation work while reporting each host's activity on the task. Raises AbortedError.

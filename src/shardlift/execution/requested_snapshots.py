@@ -1,7 +1,5 @@
 """The interface through which a task takes the snapshots that operators request while its canary waits."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -1,7 +1,5 @@
 """Deletion of rollback data from the hosts once a rollback is no longer possible."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from shardlift.errors import DriverError

@@ -1,20 +1,16 @@
 """Supervision of long-running operations, for progress reports and abort requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.store.database import StoreError
 
 _TICK_S = 1.0
 
-T = TypeVar("T")
 
-
-async def run_supervised(work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
+async def run_supervised[T](work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
     """Run `work` while calling `tick` every second.
 
     If `tick` raises, the work is canceled and can clean up. A StoreError does not cancel it: the next tick tries again.

@@ -1,7 +1,5 @@
 """Decides whether a running task may continue without the claim on its cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import structlog

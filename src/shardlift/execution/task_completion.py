@@ -1,7 +1,5 @@
 """The end of a task run: success, failure, abort, suspension, or the start of a recovery task."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

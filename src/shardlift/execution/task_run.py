@@ -1,12 +1,9 @@
 """State that the executor, the sub-steps and the final cleanup share during one run of a task."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 import structlog
 
@@ -31,8 +28,6 @@ _MEMBER_POLL_INTERVAL_S = 2.0
 # each attempt restarts the sub-step's own timeouts.
 _RETRY_RESET_S = 600.0
 _COUNT_INTERVAL_S = 300.0  # a recovery can take hours, and only its byte count shows progress
-
-T = TypeVar("T")
 
 
 class StopRun(Exception):  # noqa: N818  (control flow, not a program error)
@@ -81,7 +76,7 @@ class TaskRun:
         self._since_ms = int(task.created_at.timestamp() * 1000)
         self._count_at_s = context.clock.elapsed_s() + _COUNT_INTERVAL_S
 
-    async def retry(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, retrying with exponential backoff on EngineError.
 
         Sub-steps are safe to repeat, and node outages are usually brief.
@@ -104,7 +99,7 @@ class TaskRun:
                 _log.info("the cluster did not respond, retrying", task=self.task.id, error=error.message)
             await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
 
-    async def _repeat_until_members_respond(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _repeat_until_members_respond[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Repeat `work` while it needs an unresponsive member, until `safety_timeout_s` or an abort."""
         context = self.context
         deadline = None

@@ -5,8 +5,6 @@ changes. If another client has changed a setting since, that value is kept and t
 response is settled before its setting is read again (`execution.changes`).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The sub-step rows cannot tell this later: a retry or a revert overwrites their times, and old tasks are pruned.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Per-host progress reporting for long requests, such as a download."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -2,15 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
-
-P = TypeVar("P")
-T = TypeVar("T")
 
 _MAX_CONCURRENT_HOSTS = 20
 
 
-async def map_concurrently(items: Iterable[P], operation: Callable[[P], Awaitable[T]]) -> list[T]:
+async def map_concurrently[P, T](items: Iterable[P], operation: Callable[[P], Awaitable[T]]) -> list[T]:
     """Run an operation on all items with limited concurrency, and return the results in input order."""
     semaphore = asyncio.Semaphore(_MAX_CONCURRENT_HOSTS)
 

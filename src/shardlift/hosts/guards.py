@@ -1,21 +1,17 @@
 """Guards, which keep a delayed or repeated request to a host from relying on outdated checks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
-from typing import TypeVar
 
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.lease_gate import limit_pause
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
-T = TypeVar("T")
 Check = Callable[[], Awaitable[object]]
 """A function that raises an error unless a request is safe."""
 
@@ -78,7 +74,7 @@ _stop_guard: ContextVar[StopGuard | None] = ContextVar("stop_guard", default=Non
 _retry_check: ContextVar[Check | None] = ContextVar("retry_check", default=None)
 
 
-async def deliver_stop(
+async def deliver_stop[T](
     is_running: Callable[[], Awaitable[bool]],
     send: Callable[[float], Awaitable[T]],
     *,
@@ -130,7 +126,7 @@ async def run_retry_check() -> None:
 
 
 @contextmanager
-def _set(variable: ContextVar[T | None], value: T) -> Iterator[None]:
+def _set[T](variable: ContextVar[T | None], value: T) -> Iterator[None]:
     token = variable.set(value)
     try:
         yield

@@ -6,13 +6,11 @@
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date, datetime
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.errors import DriverError
@@ -597,14 +595,11 @@ class RollbackDriver(Driver):
         """Delete the rollback data for this key, and any data that a rollback set aside. The node may be running."""
 
 
-_DriverT = TypeVar("_DriverT", bound=Hosts)
-
-
-def require_capability(hosts: Hosts, ability: Callable[[], _DriverT], to: str) -> _DriverT:
+def require_capability[DriverT: Hosts](hosts: Hosts, ability: Callable[[], DriverT], to: str) -> DriverT:
     """Return `hosts` as the given driver type, or raise DriverError if it lacks that capability.
 
     `to` describes the operation for the error message.
     """
     if not isinstance(hosts, cast("type", ability)):  # mypy rejects an abstract class as `type[...]`
         raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it manually on the hosts")
-    return cast("_DriverT", hosts)
+    return cast("DriverT", hosts)

@@ -5,8 +5,6 @@ An operator or a host command does the work on these hosts (see `execution.host_
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from shardlift.engine.protocol import Engine

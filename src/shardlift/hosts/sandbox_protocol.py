@@ -1,7 +1,5 @@
 """Code shared by all sandbox types: settings selection and the HTTP messages that `shell/ask.sh` relays."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -95,6 +93,6 @@ def _parse_response(raw: bytes) -> Reply:
         if not parts.is_complete:
             return Reply(too_large=bool(parts.body))
         body = json.loads(parts.body.decode(errors="replace") or "{}")
-    except (HttpParserError, ValueError, RecursionError):
+    except HttpParserError, ValueError, RecursionError:
         return Reply()
     return Reply(parser.get_status_code(), body, tuple(parts.warnings))

@@ -1,7 +1,5 @@
 """Identifies this machine, and its network addresses."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from contextlib import suppress

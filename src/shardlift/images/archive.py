@@ -3,8 +3,6 @@
 Archives are untrusted, so extraction never writes outside the target directory.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The catalog of engine images: the built-in ones from catalog.toml and those that users added."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Loading of image definitions from a TOML file or an archive."""
 
-from __future__ import annotations
-
 import difflib
 import re
 import uuid

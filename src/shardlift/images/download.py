@@ -1,7 +1,5 @@
 """Retrieval of image archives from a Maven repository, a URL, a file or a cache directory."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import ssl
@@ -13,6 +11,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 import httpx
+lazy from jgo.maven import MavenContext
 
 from shardlift.config.settings import load_settings
 from shardlift.errors import DriverError
@@ -47,8 +46,6 @@ def fetch_archive(image: Image, target: Path, progress: Progress | None) -> None
 
 def iter_maven_urls(path: str) -> Iterator[str]:
     """Yield a file's URL in each of the default Maven repositories."""
-    from jgo.maven import MavenContext  # noqa: PLC0415 - slow to import, and rarely needed
-
     for repository in MavenContext().remote_repos.values():
         yield f"{repository}/{path}"
 

@@ -1,7 +1,5 @@
 """Packages and plugins that Shardlift uploads to hosts whose own repositories lack them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import tarfile

@@ -3,8 +3,6 @@
 The releases are read from the Maven repository, whose list may be incomplete.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The selection of an adopted cluster's target release, which does not have to be in the catalog."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from shardlift.errors import NotFoundError

@@ -1,7 +1,5 @@
 """Local image storage: archives by digest, and unpacked engines by image ID. Both are created atomically."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -238,7 +236,7 @@ class ImageStore:
 def _read_marker(path: Path) -> dict[str, object]:
     try:
         data = json.loads((path / MARKER).read_text("utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return data if isinstance(data, dict) else {}
 

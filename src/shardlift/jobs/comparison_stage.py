@@ -3,8 +3,6 @@
 After a crash, the comparison starts from the beginning, because its queries and results are kept only in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The context shared by the stages of a job."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 

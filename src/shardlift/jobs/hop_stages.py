@@ -1,7 +1,5 @@
 """The job stages that start an upgrade path's hops. `runner/job_processor.py` lists all stages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 
@@ -110,7 +108,7 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
     except _SnapshotFirstError as deferred:
         ctx.stages.extend(deferred.stages)
         return await take_snapshot_before_hop(ctx, job, image, deferred.snapshot)
-    except (FencedError, StoreError, AbortedError):
+    except FencedError, StoreError, AbortedError:
         raise
     except ShardliftError as error:
         wait = await take_snapshot_for_refused_hop(ctx, job, image, error)

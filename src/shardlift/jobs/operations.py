@@ -5,8 +5,6 @@ changes, or leaves them so that repeating the request resumes it. Reindex and co
 clients as operations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import OrderedDict

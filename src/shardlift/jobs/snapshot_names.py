@@ -4,8 +4,6 @@ A name follows from the job, the hop and the stage. After a crash, the job there
 started, and takes no second one.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from shardlift.model.job import Job

@@ -4,8 +4,6 @@ Each irreversible step, which is a hop or a round of rebuilds, gets a snapshot o
 is then delayed by more than an hour, it gets a new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -41,7 +39,7 @@ async def finish_started_snapshots(ctx: JobContext, job: Job) -> Wait | None:
         ctx.stages.extend(finished if isinstance(finished, list) else ())
     try:
         ctx.own_snapshots.update(await _fetch_own_snapshots(ctx, job))
-    except (FencedError, StoreError):
+    except FencedError, StoreError:
         raise
     except ShardliftError as error:
         return _make_blocked_start_wait(ctx, image, error)
@@ -139,7 +137,7 @@ def _check_maintenance_window(ctx: JobContext, job: Job) -> Wait | None:
 async def _start_snapshot(ctx: JobContext, name: str, image: Image, description: str) -> Wait:
     try:
         await ctx.snapshots.create_snapshot_with_lease(ctx.journal.lease, ctx.cluster, name, description)
-    except (FencedError, StoreError):
+    except FencedError, StoreError:
         raise
     except BusyError as error:
         reason = f"its snapshot, which cannot start yet: {error.message}"

@@ -1,7 +1,5 @@
 """A traffic hook that runs a command as Shardlift's user, without a shell, in its own process group."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

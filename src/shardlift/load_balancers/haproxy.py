@@ -5,8 +5,6 @@ server to `drain`: in-flight requests finish normally and health checks continue
 healthy again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io
@@ -223,7 +221,7 @@ def _parse_server_states(response: str, backend: str) -> list[HaproxyServer]:
             )
             for row in rows
         ]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise HookError(f"unexpected HAProxy response for {backend}", remedy="use HAProxy 2.2 or newer") from None
 
 
@@ -234,7 +232,7 @@ def _count_sessions(response: str, paths: set[str]) -> int:
         return sum(
             int(row["scur"] or 0) + int(row["qcur"] or 0) for row in rows if f"{row['pxname']}/{row['svname']}" in paths
         )
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         raise HookError("unexpected format of the HAProxy statistics", remedy="use HAProxy 2.2 or newer") from None
 
 

@@ -1,7 +1,5 @@
 """A traffic hook that sends an HTTP request."""
 
-from __future__ import annotations
-
 import ssl
 from urllib.parse import quote
 
@@ -48,7 +46,7 @@ class HttpHook(WriteOnlyLoadBalancer):
                 client.stream(hook.method, url, json=values, headers=dict(hook.headers)) as response,
             ):
                 status = response.status_code
-        except (TimeoutError, httpx.TimeoutException):
+        except TimeoutError, httpx.TimeoutException:
             raise HookError(
                 f"{failed}: no response within {hook.timeout_s:g} s",
                 remedy=f"check that {endpoint} works, then try again",

@@ -1,7 +1,5 @@
 """The load balancer interface."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Wording for the cleanup that a task could not finish."""
 
-from __future__ import annotations
-
 from shardlift.messages.remedy import Remedy, advise
 
 

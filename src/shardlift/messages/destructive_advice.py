@@ -4,8 +4,6 @@ A warning is part of the quoted text, so it reaches every view, stored record an
 Add it where the engine's text enters Shardlift. Code that shortens such text passes the original as `full_text`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 _REPURPOSE = "the repurpose tool deletes all shards on this node"

@@ -3,8 +3,6 @@
 `cluster adopt` uses the same options.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from shardlift.messages.remedy import quote_shell_argument

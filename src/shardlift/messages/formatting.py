@@ -1,7 +1,5 @@
 """Human-readable formatting of numbers, times and lists. `--json` output keeps the raw values."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime

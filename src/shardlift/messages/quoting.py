@@ -4,8 +4,6 @@ Names are untrusted, because anyone who can create an index or configure a node 
 that a name is never interpreted as a pattern, a terminal control sequence or a command. All output uses them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """What an operator must know about renamed indices, before and after their rebuild."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 UPDATE_DELETION_JOBS = (

@@ -1,7 +1,5 @@
 """Remedies that carry their commands and requests as data, so that views need not parse them out of the text."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self

@@ -4,8 +4,6 @@ A script is stored and sent as one line, `bash -ec '...'`, and displayed with on
 the operator's shell sees a single command. An error therefore ends only the script, and prompts can read the terminal.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import textwrap

@@ -1,7 +1,5 @@
 """Merging of the warnings that several hops of an upgrade path report for one cause."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence

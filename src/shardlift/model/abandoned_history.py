@@ -9,8 +9,6 @@ original snapshot is deleted.
 Repositories are identified by location, because their names can change.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Connection settings and credentials for clusters that Shardlift did not create."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

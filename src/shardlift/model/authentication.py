@@ -1,7 +1,5 @@
 """The authentication methods that a cluster has enabled, without their configuration."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

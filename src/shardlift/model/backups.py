@@ -3,8 +3,6 @@
 This module finds the snapshot that backs up each index, and the source of each searchable snapshot index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta

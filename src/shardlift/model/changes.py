@@ -3,8 +3,6 @@
 These types are stored while a request is unanswered, so their field names must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

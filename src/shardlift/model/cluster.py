@@ -1,7 +1,5 @@
 """Stored cluster and node records. See `observation` for the state that a running cluster reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Cluster objects that applications depend on: templates, pipelines, stored scripts, lifecycle policies and aliases."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

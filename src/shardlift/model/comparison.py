@@ -4,8 +4,6 @@
 `Example` do contain such values, and exist only in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import astuple, dataclass, field
 from enum import StrEnum, auto

@@ -1,7 +1,5 @@
 """The finding that lists Shardlift's edits of the nodes' configuration, and how to recognize it in a stored task."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.messages.shared_causes import EDITS_REASON

@@ -1,7 +1,5 @@
 """Container-related remedies shared by several layers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.messages.quoting import command

@@ -1,7 +1,5 @@
 """The data type for a setting whose default differs between two releases."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """What a node's deprecation log shows about the requests of its clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The settings that determine whether a node starts and finds its cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

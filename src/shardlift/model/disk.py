@@ -4,8 +4,6 @@ A watermark is either a usage ratio (`85%`, `0.85`) or a minimum of free space (
 `max_headroom`, it caps the free space that a ratio requires (DiskThresholdSettings in both engines).
 """
 
-from __future__ import annotations
-
 from shardlift.model.observation import ClusterSettings
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.numbers import parse_size

@@ -1,7 +1,5 @@
 """Calculation of a full-cluster restart's downtime from the task's journal."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from shardlift.model.sub_step import STOPPING, SubStep

@@ -1,7 +1,5 @@
 """Dry run results: where each node's shard copies would move, and which cannot move."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

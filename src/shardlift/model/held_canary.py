@@ -1,7 +1,5 @@
 """The canary of an upgrade that ended before an operator had approved or reverted it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """The files that the operator has changed, added or deleted in an engine's installation."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Traffic hooks, which remove a node from its load balancer before the node stops."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The JVMs of a host, and which of them each engine version uses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.model.image import EngineKind, Version

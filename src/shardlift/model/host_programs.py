@@ -1,7 +1,5 @@
 """The programs required on a host in addition to a shell and coreutils, and the operations that need them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Flag, auto

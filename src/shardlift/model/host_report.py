@@ -1,7 +1,5 @@
 """The host agent's report on the engine installation, and on host conditions that affect an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import date

@@ -1,7 +1,5 @@
 """Engine images: releases of an engine and the locations of their archives."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

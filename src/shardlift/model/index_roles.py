@@ -1,7 +1,5 @@
 """The index privileges of Elasticsearch's roles."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

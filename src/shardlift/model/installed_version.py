@@ -1,7 +1,5 @@
 """The remedy for a node whose installed version differs from its running version."""
 
-from __future__ import annotations
-
 from shardlift.messages.remedy import advise
 from shardlift.model.image import EngineKind, Version
 

@@ -1,7 +1,5 @@
 """Failures and waits that delayed a task. They stay in its report after it is retried or resumed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

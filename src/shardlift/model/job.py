@@ -1,7 +1,5 @@
 """Jobs: persistent background operations other than tasks, such as upgrade paths."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The state of a cluster's lifecycle policies: ILM on Elasticsearch, and Index State Management (ISM) on OpenSearch."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 ISM_CONFIG_INDEX = ".opendistro-ism-config"

@@ -4,8 +4,6 @@ This is the only view of the cluster that the rules and the planner have. None a
 healthy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The planner makes all choices once, and the executor follows them. The database 
 its fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime

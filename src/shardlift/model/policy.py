@@ -1,7 +1,5 @@
 """Policies that control when a task may start its next node: canaries, gates and maintenance windows. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo

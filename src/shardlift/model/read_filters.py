@@ -1,7 +1,5 @@
 """The security filters that hide documents or fields from the account that Shardlift uses."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

@@ -3,8 +3,6 @@
 None always means unknown, and `Readiness.read_errors` gives the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import date, datetime

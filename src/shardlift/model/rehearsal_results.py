@@ -1,7 +1,5 @@
 """The description of the rehearsals of several nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.messages.formatting import format_names, pluralize

@@ -1,7 +1,5 @@
 """Data types for rebuilding indices on the current version when the next version cannot open them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The order of versions across both engines."""
 
-from __future__ import annotations
-
 from shardlift.model.image import EngineKind, Version
 
 _FIRST_ELASTICSEARCH_MAJOR = 5  # OpenSearch restarted at 1

@@ -5,8 +5,6 @@ repository again with only its visible settings would delete those credentials f
 whether the visible settings work on their own.
 """
 
-from __future__ import annotations
-
 import posixpath
 
 from shardlift.model.abandoned_history import Definition

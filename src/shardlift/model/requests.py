@@ -1,11 +1,9 @@
 """Request and simple result types of the service layer."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, fields
 from enum import StrEnum, auto
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from shardlift.model import (
     Cluster,
@@ -18,8 +16,6 @@ from shardlift.model import (
 )
 from shardlift.model.finding import Finding
 from shardlift.model.rule_options import RuleOptions
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,7 +240,7 @@ def build_upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page of results, with the total number of items."""
 
     total: int

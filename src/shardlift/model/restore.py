@@ -1,7 +1,5 @@
 """Data types for snapshot restores: contents, options, conflicts and progress."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The rollback data that hosts keep after an upgrade with a full-cluster restart."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The request options that rules can read."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """What other requests need to know about the task that keeps a cluster busy."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

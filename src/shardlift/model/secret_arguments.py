@@ -1,7 +1,5 @@
 """The arguments of hooks and host commands, which can contain passwords and are shown only to the owner."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The setting that enables Elasticsearch's security, whose default changes in version 8."""
 
-from __future__ import annotations
-
 from shardlift.messages.remedy import advise
 
 SECURITY = "xpack.security.enabled"

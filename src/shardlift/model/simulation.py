@@ -1,7 +1,5 @@
 """The options of a simulated cluster, and the faults that a test can inject into it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

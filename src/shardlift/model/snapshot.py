@@ -1,7 +1,5 @@
 """Snapshots, repositories and the schedule for automatic snapshots."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone

@@ -3,8 +3,6 @@
 Tasks store these lines as text, and the API returns them as text, so a client reads the result from the line.
 """
 
-from __future__ import annotations
-
 from shardlift.model.host_report import RehearsalResult
 
 REHEARSAL_STAGE = "Rehearsal: "

@@ -1,7 +1,5 @@
 """The 13 sub-steps that every node goes through."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Self
 

@@ -1,7 +1,5 @@
 """Data types for rebuilding OpenSearch's system and plugin indices under their own names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

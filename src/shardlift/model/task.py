@@ -1,7 +1,5 @@
 """Tasks and their journal, as read back from the store."""
 
-from __future__ import annotations
-
 import uuid
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -92,11 +90,6 @@ class Preparation(StrEnum):
     REHEARSE = "rehearse"
 
 
-# Aliases for loops over the 13,000 rows of a large task. In Python 3.11, looking up an enum member is slower than
-# comparing it.
-_RUNNING = StepStatus.RUNNING
-_SUCCESS = StepStatus.SUCCESS
-_FAILED = StepStatus.FAILED
 _NODE = attrgetter("node")
 _STATUS = attrgetter("status")
 _BEGIN = attrgetter("begin")
@@ -238,7 +231,7 @@ class Task:
     @cached_property
     def displayed_node(self) -> str | None:
         """The node to display. In order of preference: the failed, current, next or last completed node."""
-        failed = next((row.node for row in self.steps if row.status is _FAILED), None)
+        failed = next((row.node for row in self.steps if row.status is StepStatus.FAILED), None)
         if failed is not None:
             return failed
         states = self._node_states
@@ -260,7 +253,7 @@ class Task:
             return None
         if self.at_rest and self.paused:
             return self.between_nodes or make_pause_wait(self.id)
-        running = (row for row in self.steps if row.status is _RUNNING)
+        running = (row for row in self.steps if row.status is StepStatus.RUNNING)
         wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
         # The runner only notices a decision or a new policy at its next poll.
         is_over = {WaitKind.APPROVAL: self.approved or self.rejected, WaitKind.GATES: self.policy.gates is None}
@@ -324,7 +317,7 @@ class Task:
 
     @cached_property
     def successful_steps(self) -> tuple[StepRow, ...]:
-        return tuple(row for row in self.steps if row.status is _SUCCESS)
+        return tuple(row for row in self.steps if row.status is StepStatus.SUCCESS)
 
     @cached_property
     def begun_at(self) -> datetime | None:
@@ -368,7 +361,7 @@ class Task:
     def _node_states(self) -> Mapping[str, tuple[bool, bool]]:
         """A mapping from each node name to the pair (all sub-steps succeeded, any sub-step started)."""
         return {
-            node: (countOf(map(_STATUS, rows), _SUCCESS) == len(rows), any(map(_BEGIN, rows)))
+            node: (countOf(map(_STATUS, rows), StepStatus.SUCCESS) == len(rows), any(map(_BEGIN, rows)))
             for node, rows in self._steps_by_node.items()
         }
 

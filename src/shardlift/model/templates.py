@@ -1,7 +1,5 @@
 """The complete definition of an index template or component template."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

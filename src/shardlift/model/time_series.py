@@ -1,7 +1,5 @@
 """Time series of cluster latency and bytes moved during a task."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The operator's edits of a packaged systemd unit, and the drop-in that has the same effect. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

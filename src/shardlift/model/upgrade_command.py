@@ -1,7 +1,5 @@
 """The `shardlift upgrade` command for a request."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from typing import Any

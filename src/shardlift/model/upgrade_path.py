@@ -1,7 +1,5 @@
 """Upgrade paths: sequences of upgrades to a target that cannot be reached directly."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum

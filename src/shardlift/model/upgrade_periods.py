@@ -6,8 +6,6 @@ files. No API shows where a finished snapshot's primaries were, so its time deci
 Shardlift takes while a canary waits, because it checks the primaries itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime

@@ -9,8 +9,6 @@ Every snapshot since the last successful verification therefore stays suspect. T
 rather than by timestamp, because Shardlift's clock and the cluster's clock can differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 

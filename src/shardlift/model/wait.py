@@ -1,7 +1,5 @@
 """The reasons why a task or upgrade path is waiting, and the actions available to the operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -5,8 +5,6 @@ its peers when it stops. It then contacts only its seed addresses, and accepts o
 nodes contact it only while they have no master.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address

@@ -1,7 +1,5 @@
 """Validation of the request options that conflict with a full-cluster restart."""
 
-from __future__ import annotations
-
 from shardlift.errors import UsageError
 from shardlift.model import Policy, Strategy
 

@@ -4,8 +4,6 @@ Engines report counters rather than rates, so each gate compares two readings. A
 process and is ignored. A value that cannot be read closes the gate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from shardlift.model import Finding, Gates, Observation, ObservedNode, Severity

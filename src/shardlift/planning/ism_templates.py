@@ -1,7 +1,5 @@
 """Prediction of the ISM policy that a new index gets from an `ism_template`, as in `ManagedIndexCoordinator`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ index's step, and a shrunk index inherits it. `index.lifecycle.origination_date`
 `IndexLifecycleRunner`, `InitializePolicyContextStep`, `UpdateRolloverLifecycleDateStep`, `WaitForRolloverReadyStep`.
 """
 
-from __future__ import annotations
-
 import re
 
 from shardlift.model.cluster_objects import (

@@ -5,8 +5,6 @@ engine does not allocate them again after a restart. The pin ends when the polic
 and changes of the replica count also create shard copies, which can take hours to start.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Filtering of newly created indices, so that rules do not report shards that are still starting."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import CopyState, Health, Observation, ObservedIndex

@@ -1,7 +1,5 @@
 """Selection of the method for undoing an upgrade, with a snapshot restore as the last resort."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 

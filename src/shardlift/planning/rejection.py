@@ -4,8 +4,6 @@ The old version refuses a data directory that the new one has opened. The canary
 nothing that the cluster needs. It can rejoin only while the cluster has other nodes that are equally old.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime

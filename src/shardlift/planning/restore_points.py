@@ -1,7 +1,5 @@
 """The snapshots that can undo each hop of an upgrade, judged by what the repositories hold now."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The nodes that provide each data tier and each service role, such as `ingest`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Evidence that a cluster uses a service role, and what fails while no node has that role."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Node role lookups that also work while a node is missing from the cluster."""
 
-from __future__ import annotations
-
 from shardlift.model import InstanceType, Node, ObservedNode
 from shardlift.planning.rules.rule_input import RuleInput
 

@@ -40,11 +40,8 @@ If a batch may stop, so may any subset of it, because more copies and votes rema
 a crash partway through affects safety.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from shardlift.messages.formatting import pluralize
 from shardlift.model import ObservedNode, ShardCopy, Version, VotingConfig
@@ -56,7 +53,6 @@ MASTERS_MIN = 3
 _FIRST_VOTING = (False, Version(7, 0, 0))
 
 Shard = tuple[str, int]
-N = TypeVar("N")
 
 
 def find_last_copies(copies: Collection[ShardCopy], stopping: Collection[str]) -> frozenset[Shard]:
@@ -82,7 +78,7 @@ def format_shard_names(shards: Iterable[Shard]) -> list[str]:
     return [f"{index}[{number}]" for index, number in sorted(shards)]
 
 
-def is_last_copy_lost(started_on: Iterable[N], stops: Callable[[N], bool]) -> bool:
+def is_last_copy_lost[N](started_on: Iterable[N], stops: Callable[[N], bool]) -> bool:
     """Return whether every node with a started copy of the shard is stopping.
 
     This is also true if no copy is started, because the only data may then be on a stopping node's disk.

@@ -1,7 +1,5 @@
 """The age and coverage of the latest snapshots, which are the last recovery option after an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -7,8 +7,6 @@ no one. So a node whose own seed hosts lead nowhere must already be running when
 A node accepts such contacts before it opens its HTTP port. Without a master, it opens that port 30 s later.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 

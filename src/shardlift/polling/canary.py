@@ -1,7 +1,5 @@
 """Comparison of the canary with old nodes, to help an operator decide on its approval."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping, Sequence

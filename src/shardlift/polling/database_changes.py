@@ -4,8 +4,6 @@ Every event stream and long poll waits here. If each queried the database after 
 could starve all others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Cached cluster membership for polling clients, so that frequent polls put little load on a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

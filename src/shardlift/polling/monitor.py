@@ -3,8 +3,6 @@
 Results are cached, so that the load on a cluster does not grow with the number of clients that watch it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter, deque
@@ -12,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -24,8 +22,6 @@ from shardlift.model.disk import get_flood_stage_headroom, is_disk_threshold_ena
 from shardlift.model.time_series import STEP_S, LoadCounters
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import active_timeout
-
-T = TypeVar("T")
 
 FRESH_S = 10.0
 STALE_S = 60.0
@@ -124,7 +120,7 @@ class Monitor:
         loads = [load for at, load in self._spans.get(cluster_id) or () if until - _BASELINE_PERIOD < at <= until]
         return sum(loads, LoadCounters()) if loads else None
 
-    async def fetch_cached(
+    async def fetch_cached[T](
         self, key: object, fetch: Callable[[T | None], Awaitable[T]], fresh_s: float, timeout_s: float = READ_WAIT_S
     ) -> T | None:
         """Return a query's cached result, refreshing it if needed. Returns None while there is no current result.

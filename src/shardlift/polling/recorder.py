@@ -3,8 +3,6 @@
 The baseline load must be known when a task starts, so a server also polls idle clusters once a minute.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from datetime import timedelta

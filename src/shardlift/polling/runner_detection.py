@@ -3,8 +3,6 @@
 The task status does not show this, because a task stays RUNNING after its process exits.
 """
 
-from __future__ import annotations
-
 from shardlift.model import Cluster
 
 

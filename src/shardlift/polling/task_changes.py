@@ -3,8 +3,6 @@
 All clients share one query to detect a change and one to load it, so more clients add no database load.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -20,7 +20,7 @@ def read_process_start_token(pid: int) -> str | None:
         return None if not columns or columns[0].startswith("Z") else " ".join(columns[1:])
     try:
         stat = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     fields = stat[stat.rindex(")") + 1 :].split()
     if fields[_STAT_STATE] in "ZX":

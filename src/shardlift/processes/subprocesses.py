@@ -4,8 +4,6 @@ Output goes to a file, so that a program that is working on a host keeps running
 locked while the program or any of its children is alive, and the next run waits for that lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Copies the documents of a write-blocked index, at a rate that adapts to the cluster's load."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

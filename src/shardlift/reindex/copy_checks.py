@@ -1,7 +1,5 @@
 """Collects the evidence that `planning.reindex.copy_evidence` evaluates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from http import HTTPStatus

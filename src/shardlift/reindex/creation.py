@@ -1,7 +1,5 @@
 """Creates the empty copy of an index. Clients can still write meanwhile, so a refusal costs them nothing."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import asdict, replace
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Ends a copy before it brings a node to the flood stage, at which the engine blocks writes to other indices."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

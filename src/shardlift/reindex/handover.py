@@ -5,8 +5,6 @@ origination date in the future, at which no phase is due. The index is then move
 gets the real date. A crash in between delays the deletion of the index, and never brings it forward.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http import HTTPStatus
 

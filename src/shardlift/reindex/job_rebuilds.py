@@ -1,7 +1,5 @@
 """Runs or cancels the rebuilds that a job has recorded. The job holds the claim on the cluster meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import structlog

@@ -4,8 +4,6 @@ A job records its indices before it changes the first one, so after a crash or a
 have a write block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -168,7 +166,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         results = await run_rebuilds(ctx, job, rebuilds, report_progress)
         ctx.stages.append(_describe_results(results))
         wait = _wait_for_replacements(ctx, results)
-    except (FencedError, StoreError, AbortedError):
+    except FencedError, StoreError, AbortedError:
         raise
     except ShardliftError as error:
         wait = _explain_failure(ctx, job, image, error)

@@ -4,8 +4,6 @@ Hours can pass between the copy and the deletion, and another process may resume
 check has found therefore counts, and every attempt to delete an original calls `require_deletable`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from typing import Protocol

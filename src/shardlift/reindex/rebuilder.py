@@ -14,8 +14,6 @@ An unfinished copy is used only if the old index is still blocked, and has the r
 Otherwise Shardlift deletes it (`reindex.undo`) and starts over.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
@@ -86,7 +84,7 @@ class IndexRebuilder:
         undo = self._create_undo(rebuild.index, rebuild.new)
         try:
             return await self._advance(rebuild, undo)
-        except (FencedError, UnfinishedSwapError, DamagedOriginalError):
+        except FencedError, UnfinishedSwapError, DamagedOriginalError:
             raise
         except asyncio.CancelledError:
             await asyncio.shield(_undo_rebuild(undo, keep_pending_swap=True))

@@ -1,13 +1,10 @@
 """The requests of an index rebuild, which wait for a cluster that is briefly unavailable."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import repeat
-from typing import TypeVar
 
 from shardlift.engine.failures import CLUSTER_BLOCK
 from shardlift.engine.outcomes import UnknownOutcomeError
@@ -24,8 +21,6 @@ from shardlift.planning.reindex.marker import (
     remove_rebuild_marker,
 )
 from shardlift.timing.clock import Clock
-
-T = TypeVar("T")
 
 POLL_INTERVAL_S = 2.0
 _RETRY_TIMEOUT_S = 120.0
@@ -87,13 +82,13 @@ class RebuildRequests:
         change = ClusterChange.of_index(index.name, f"record the state of the rebuild in {index.name}", result)
         await self.send(change, lambda: self.indices.put_meta(index))
 
-    async def send(
+    async def send[T](
         self, change: ClusterChange, request: Callable[[], Awaitable[T]], is_applied: Check | None = None
     ) -> T | None:
         """Make a change that is harmless if it is applied twice, and repeat it if it is lost."""
         return await self.retry(lambda: self.changes.send(change, request, is_applied))
 
-    async def retry(self, request: Callable[[], Awaitable[T]], *, resends: bool = True) -> T:
+    async def retry[T](self, request: Callable[[], Awaitable[T]], *, resends: bool = True) -> T:
         """Retry a request for up to two minutes while the cluster is unavailable. Other errors are raised.
 
         Without `resends`, an unknown outcome is raised too.

@@ -1,7 +1,5 @@
 """Requests to rebuild the indices that a target image cannot open. Each becomes a REINDEX job."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from http import HTTPStatus
 

@@ -5,8 +5,6 @@ first, and only a refusal clears it. Repeating the swap is safe, because it fail
 is a subject of its own for `execution.changes`, so that an undo can overtake it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.engine.failures import SNAPSHOT_IN_PROGRESS

@@ -4,8 +4,6 @@ The engine applies only the composable template with the highest priority, and t
 the new name therefore neutralizes whatever the others would add. Any rebuild removes a shield that a crash has left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import structlog

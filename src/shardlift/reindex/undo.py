@@ -6,8 +6,6 @@ after a swap, and after which a swap fails. The master applies only one of the t
 Deleting the copy is irreversible too. It stays if the original is damaged, or is gone and no policy explains that.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Compares the indexed values of an index and its copy, as `planning.reindex.indexed_fields` describes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

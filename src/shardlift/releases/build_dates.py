@@ -1,7 +1,5 @@
 """Parsing of an engine's build date, from the response to `GET /` or from the manifest of one of its JAR files."""
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """Plugins that are built into newer engine releases, and so have no separate download."""
 
-from __future__ import annotations
-
 from shardlift.model import EngineKind, Image
 
 # https://www.elastic.co/guide/en/elasticsearch/reference/8.0/migrating-8.0.html, "Plugin changes"

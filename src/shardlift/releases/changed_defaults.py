@@ -1,7 +1,5 @@
 """The changed defaults that an application or operator will notice."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum, auto

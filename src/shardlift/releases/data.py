@@ -1,7 +1,5 @@
 """Loading of the TOML data files that ship with this package."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping
 from importlib import resources

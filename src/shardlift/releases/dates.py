@@ -1,7 +1,5 @@
 """Engine release dates. Vendors maintain several release lines, so a higher version can be the older release."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import date, timedelta

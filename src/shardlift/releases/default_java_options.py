@@ -1,7 +1,5 @@
 """The vendors' default `jvm.options` lines."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The published end-of-life dates of major engine versions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date
 from functools import cache

@@ -1,7 +1,5 @@
 """A release of an engine, which may or may not be in the image catalog."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import total_ordering
 

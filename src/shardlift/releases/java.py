@@ -1,7 +1,5 @@
 """The Java versions that each engine release supports."""
 
-from __future__ import annotations
-
 from shardlift.model import EngineKind, Version
 
 # (engine, first version, oldest Java, newest Java). The last matching row wins. Each row's newest Java has been tested.

@@ -1,7 +1,5 @@
 """Known incompatibilities between old `jvm.options` files and newer releases."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """The keystore formats that each release can read. A newer release converts the file, even if its start fails."""
 
-from __future__ import annotations
-
 from shardlift.model import EngineKind, Version
 
 # The first release that reads each format, from the constants of the class KeyStoreWrapper in those releases.

@@ -1,7 +1,5 @@
 """Known issues that affect upgrades to a release, or between two releases."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from functools import cache

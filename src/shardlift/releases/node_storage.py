@@ -1,7 +1,5 @@
 """The effect of a node's storage settings on rollback data and rehearsals, shared by all installation types."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Detection of the package that provides an engine: the vendor's own, or that of a product that bundles it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 

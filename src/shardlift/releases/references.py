@@ -1,7 +1,5 @@
 """Images for releases that have no archive in the catalog. Adopted hosts install them from package repositories."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from functools import cache

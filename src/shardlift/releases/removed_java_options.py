@@ -1,7 +1,5 @@
 """JVM options that newer Java releases reject."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """Settings that newer releases have removed, as used by the rules and for translating configuration files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ the target cluster. An interrupted restore can therefore be finished by a second
 If a step fails, the restore still succeeds, and the failure is reported with its remedy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime

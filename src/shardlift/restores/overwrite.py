@@ -1,7 +1,5 @@
 """Safeguards for a restore that overwrites data: confirmation, a safety snapshot, and closing instead of deleting."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter
@@ -232,7 +230,7 @@ class OverwriteGuard:
     async def _reopen_index(self, index: str) -> bool:
         try:
             await set_index_closed(self.changes, index, closed=False)
-        except (EngineError, FencedError):
+        except EngineError, FencedError:
             return False
         return True
 

@@ -5,8 +5,6 @@ request can already omit such filters. For any other snapshot, and for a filter 
 reads the settings once the engine has created the indices, and then corrects them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus

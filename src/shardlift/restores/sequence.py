@@ -1,7 +1,5 @@
 """The order of a restore's changes, which may take several requests, and the combined report on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ The engine copies the shards and tracks the progress. Shardlift stores no restor
 Shardlift exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress

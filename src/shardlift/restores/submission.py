@@ -1,7 +1,5 @@
 """The requests that start a restore, and the handling of their refusals."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -4,8 +4,6 @@ A stage returns None when it is done, and otherwise the reason why the job has t
 its work is already done, so a job stores no position and can restart from its first stage at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 
@@ -78,7 +76,7 @@ class JobProcessor:
                     return await _record_wait(ctx, job, wait)
         except AbortedError:
             return await self._abandon_job(ctx, job)
-        except (FencedError, StoreError):
+        except FencedError, StoreError:
             raise
         except Exception as failure:  # noqa: BLE001  (the job must report any error, and not retry immediately)
             return await self._handle_failure(ctx, job, failure)

@@ -3,8 +3,6 @@
 Such a cluster is not necessarily down. Other processes may still be able to reach it.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Finds clusters with unfinished work, leases each of them, and runs their tasks and jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable
@@ -252,7 +250,7 @@ class Runner:
         try:
             if not await self.store.list_running_tasks(lease.cluster_id):  # the next poll schedules running tasks
                 await self._process_tasks(lease)
-        except (_CleanupPendingError, EngineError, DriverError, BusyError):
+        except _CleanupPendingError, EngineError, DriverError, BusyError:
             await jobs.advance_due_jobs(lease, JobKind.UPGRADE)  # the job ends, or its rules report the obstacle
             raise
         await jobs.advance_due_jobs(lease, JobKind.UPGRADE)

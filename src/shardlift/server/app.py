@@ -1,7 +1,5 @@
 """The application factory, which combines the CSS API, the native API, the documentation and the web UI."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from importlib import import_module

@@ -4,8 +4,6 @@ Reads and 429 responses are not recorded, so that a request flood cannot fill th
 written, the change still takes effect and the server logs an error.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 

@@ -1,7 +1,5 @@
 """The base FastAPI application: shared state, audit logging and error handlers, but no routes."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from dataclasses import replace

@@ -1,19 +1,15 @@
 """Parsing and validation of JSON request bodies."""
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from pydantic import BaseModel, ValidationError
 
 from shardlift.errors import UsageError
 from shardlift.model.values import InvalidValueError
 from shardlift.server.errors import BAD_AGENCY, BAD_PARAMETER, NULL_BODY, ApiError, quote_client_value
-
-Model = TypeVar("Model", bound=BaseModel)
 
 _FIELDS_DEPTH = 3  # policy, gates, heap_percent
 _SIMILARITY_MIN = 0.8
@@ -73,7 +69,7 @@ def _find_invalid_field(field: str, value: object) -> tuple[str, object]:
     return field, value
 
 
-def parse_css_body(model: type[Model], body: bytes, *, required: bool = True) -> Model:
+def parse_css_body[Model: BaseModel](model: type[Model], body: bytes, *, required: bool = True) -> Model:
     """Parse and validate a CSS API request body. Raises ApiError (400)."""
     value = parse_json_body(body)
     if value is None and required:
@@ -91,7 +87,7 @@ def make_css_validation_error(errors: Iterable[Mapping[str, Any]]) -> ApiError:
     return ApiError(BAD_AGENCY if field == "agency" else BAD_PARAMETER, problem)
 
 
-def parse_native_body(model: type[Model], body: bytes) -> Model:
+def parse_native_body[Model: BaseModel](model: type[Model], body: bytes) -> Model:
     """Parse and validate a native API request body. Raises UsageError with the invalid field."""
     try:
         return model.model_validate(parse_json_body(body) or {})

@@ -8,8 +8,6 @@ uvicorn's own limits are insufficient: it counts a connection only after the TLS
 receiving a request. If connections exhausted the file descriptors, the database and the runner would stop too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import resource
@@ -240,7 +238,7 @@ class ConnectionLimiter:
         for _ in range(self._accept_batch_size):
             try:
                 client, address = self._listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # Out of file descriptors despite the reserve. Pause, or the event loop would spin.

@@ -3,8 +3,6 @@
 The bundled Swagger UI reads OpenAPI 3.0, while FastAPI generates 3.1; `as_openapi_30` converts between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ Every error body has the four keys that different client versions read: `error_c
 `externalMessage`. The native API adds `error`, `message`, `field`, `value`, `remedy` and `findings`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -105,7 +103,7 @@ def quote_client_value(value: object) -> str:
     """Quote a client-supplied value for a message, as one ASCII line truncated to 200 characters."""
     try:
         text = json.dumps(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         text = f"a value of type {type(value).__name__}"
     return text if len(text) <= _VALUE_MAX_CHARS else text[:_VALUE_MAX_CHARS] + "..."
 

@@ -1,7 +1,5 @@
 """The HTTP protocol for uvicorn. uvloop and httptools use a fifth of the CPU of its default loop and parser."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable
@@ -67,7 +65,7 @@ class LimitedHttpProtocol(HttpToolsProtocol):
     def send_400_response(self, msg: str) -> None:
         super().send_400_response(self._refusal or msg)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         self._bare_bytes += len(data)
         super().data_received(data)
         if self._bare_bytes > HEAD_MAX_BYTES and not self.transport.is_closing():

@@ -1,19 +1,16 @@
 """Per-project and per-user limits on long-lived requests: event streams, long polls and open pages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar, cast
+from typing import cast
 
 from fastapi import Request
 
 from shardlift.server.auth.limits import ThrottledError
 
 _RETRY_AFTER_S = 5
-T = TypeVar("T")
 
 
 class ConcurrencyLimiter:
@@ -50,7 +47,7 @@ def get_stream_limiter(request: Request) -> ConcurrencyLimiter:
     return cast("ConcurrencyLimiter", request.app.state.waiting)
 
 
-async def run_until_disconnect(request: Request, work: Awaitable[T], otherwise: T) -> T:
+async def run_until_disconnect[T](request: Request, work: Awaitable[T], otherwise: T) -> T:
     """Await `work` and return its result, unless the client disconnects first.
 
     On a disconnect, cancel the awaitable and return the fallback value `otherwise`. The server does not cancel

@@ -1,7 +1,5 @@
 """The Prometheus `/metrics` endpoint, which reports each cluster's latest task and unrestored settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 

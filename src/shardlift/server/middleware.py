@@ -3,8 +3,6 @@
 An unhandled exception becomes a 500 response.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import nullcontext
 

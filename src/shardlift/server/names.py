@@ -1,7 +1,5 @@
 """Validation of IDs, names and numbers in requests."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Annotated

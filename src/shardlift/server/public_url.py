@@ -1,7 +1,5 @@
 """The URL at which other users can reach the web UI."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

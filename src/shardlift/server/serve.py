@@ -1,7 +1,5 @@
 """The `shardlift serve` process, which runs the API server and the task runner."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The `shardlift worker` process, which runs a server's background loops without its API."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

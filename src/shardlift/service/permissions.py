@@ -1,12 +1,11 @@
 """Permission checks that depend on the cluster or on request values."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.access.permissions import Permission, has_permission, require_permission
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model.requests import ReplaceRequest, RestartRequest
+lazy from shardlift.planning.rules.registry import require_known_rules
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -31,8 +30,6 @@ def authorize_policy(policy: Policy) -> None:
 
 def authorize_ignored_rules(rules: Collection[str]) -> None:
     """Raise NotPermittedError if anyone but an administrator ignores a rule, and UsageError if it does not exist."""
-    from shardlift.planning.rules.registry import require_known_rules  # noqa: PLC0415 - slow to import
-
     if rules:
         require_permission(Permission.IGNORE_RULES)
         require_known_rules(rules)

@@ -1,12 +1,10 @@
 """The service facade, which is the entry point for all requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardlift.access.audit import ACCEPTED, format_actor, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
@@ -47,12 +45,14 @@ from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, requir
 from shardlift.store.cluster_status import require_idle
 from shardlift.store.leases import retry_on_late_renewal
 from shardlift.store.references import resolve_task_id, suggest_cluster_names
-
-if TYPE_CHECKING:
-    from shardlift.admission.admission import RequestDeadline
-    from shardlift.admission.checks.reports import CheckReport
-    from shardlift.runner.runner import Runner
-    from shardlift.service.clusters.hooks import HookUpdate
+lazy from shardlift.admission.admission import RequestDeadline
+lazy from shardlift.admission.checks.check import require_idle_for_check
+lazy from shardlift.admission.checks.reports import CheckReport
+lazy from shardlift.hosts.local import jvm
+lazy from shardlift.runner.job_processor import JobProcessor
+lazy from shardlift.runner.runner import Runner
+lazy from shardlift.service.clusters.creation import validate_create_request
+lazy from shardlift.service.clusters.hooks import HookUpdate
 
 _WAIT_MAX_S = 60.0
 
@@ -68,9 +68,6 @@ class Service(Subsystems):
     @needs_permission(Permission.INTERNAL)
     def create_runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
         """Create a runner for tasks and for jobs of the given kinds. Keyword arguments are passed to `Runner`."""
-        from shardlift.runner.job_processor import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
-        from shardlift.runner.runner import Runner  # noqa: PLC0415 - slow to import
-
         self.build_subsystems()
         sensitive_values = self.comparisons.sensitive_values
         jobs = JobProcessor(frozenset(kinds), self._jobs, self.admission, self.snapshots, self.audit, sensitive_values)
@@ -136,16 +133,12 @@ class Service(Subsystems):
     @needs_permission(Permission.CREATE_CLUSTERS)
     def start_cluster_creation(self, request: CreateClusterRequest) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request is invalid."""
-        from shardlift.service.clusters.creation import validate_create_request  # noqa: PLC0415 - slow to import
-
         validate_create_request(request)
         image = self.backend.get_image(request.image)
         set_audit_action("cluster.create", project_id=request.project_id, subject=request.name)
 
         async def create(report: Progress) -> None:
             if get_cluster_type(request.driver).real:
-                from shardlift.hosts.local import jvm  # noqa: PLC0415 - slow to import, and rarely needed
-
                 await asyncio.to_thread(jvm.require_jvm, image, self.settings)
                 await self.image_files.pull(image, report)
             nodes = pluralize(sum(group.count for group in request.groups), "node")
@@ -301,8 +294,6 @@ class Service(Subsystems):
     @needs_permission(Permission.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check a zone migration, node replacement or restart without changing anything."""
-        from shardlift.admission.checks.check import require_idle_for_check  # noqa: PLC0415 - slow to import
-
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
         await require_idle_for_check(self._create_claim(cluster))

@@ -1,7 +1,5 @@
 """Service startup and shutdown for a state directory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

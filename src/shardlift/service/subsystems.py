@@ -1,9 +1,6 @@
 """The subsystems of the service, and their dependencies on each other."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from shardlift.access.agencies import AgencyService
 from shardlift.access.audit import AuditLog
@@ -42,25 +39,23 @@ from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
-
-if TYPE_CHECKING:
-    from shardlift.admission.admission import Admission
-    from shardlift.reindex.service import ReindexService
-    from shardlift.restores.service import RestoreService
-    from shardlift.service.clusters.creation import ClusterLifecycle
-    from shardlift.service.clusters.diagnoses import DiagnosisService
-    from shardlift.service.clusters.hooks import HookService
-    from shardlift.service.clusters.repairs import Repairs
-    from shardlift.service.clusters.spare_hosts import SpareHosts
-    from shardlift.service.home.images import ImageFiles
-    from shardlift.service.tasks.comparisons import Comparisons
-    from shardlift.service.tasks.groups import Groups
-    from shardlift.service.tasks.node_maintenance import NodeMaintenance
-    from shardlift.service.tasks.rejection import RejectionService
-    from shardlift.service.tasks.rollback import RollbackService
-    from shardlift.service.tasks.upgrade_checks import UpgradeChecker
-    from shardlift.service.tasks.upgrades import Upgrades
-    from shardlift.snapshots.service import SnapshotService
+lazy from shardlift.admission.admission import Admission
+lazy from shardlift.reindex.service import ReindexService
+lazy from shardlift.restores.service import RestoreService
+lazy from shardlift.service.clusters.creation import ClusterLifecycle
+lazy from shardlift.service.clusters.diagnoses import DiagnosisService
+lazy from shardlift.service.clusters.hooks import HookService
+lazy from shardlift.service.clusters.repairs import Repairs
+lazy from shardlift.service.clusters.spare_hosts import SpareHosts
+lazy from shardlift.service.home.images import ImageFiles
+lazy from shardlift.service.tasks.comparisons import Comparisons
+lazy from shardlift.service.tasks.groups import Groups
+lazy from shardlift.service.tasks.node_maintenance import NodeMaintenance
+lazy from shardlift.service.tasks.rejection import RejectionService
+lazy from shardlift.service.tasks.rollback import RollbackService
+lazy from shardlift.service.tasks.upgrade_checks import UpgradeChecker
+lazy from shardlift.service.tasks.upgrades import Upgrades
+lazy from shardlift.snapshots.service import SnapshotService
 
 
 class Subsystems:
@@ -133,46 +128,32 @@ class Subsystems:
 
     @cached_property
     def image_files(self) -> ImageFiles:
-        from shardlift.service.home.images import ImageFiles
-
         return ImageFiles(self.settings)
 
     @cached_property
     def _hooks(self) -> HookService:
-        from shardlift.service.clusters.hooks import HookService
-
         return HookService(HookStore(self.store.database, self._encryption), self.store, self.backend, self.settings)
 
     @cached_property
     def _lifecycle(self) -> ClusterLifecycle:
-        from shardlift.service.clusters.creation import ClusterLifecycle
-
         return ClusterLifecycle(
             self.store, self.leases, self.backend, self.settings, self.clock, site=self.sites[1] if self.sites else ""
         )
 
     @cached_property
     def diagnoses(self) -> DiagnosisService:
-        from shardlift.service.clusters.diagnoses import DiagnosisService
-
         return DiagnosisService(self.store, self.backend, self._encryption, self.clock, self.settings)
 
     @cached_property
     def admission(self) -> Admission:
-        from shardlift.admission.admission import Admission
-
         return Admission(self.store, self.leases, self.backend, self.settings, self.clock, self.activities)
 
     @cached_property
     def reindexing(self) -> ReindexService:
-        from shardlift.reindex.service import ReindexService
-
         return ReindexService(self.admission)
 
     @cached_property
     def snapshots(self) -> SnapshotService:
-        from shardlift.snapshots.service import SnapshotService
-
         return SnapshotService(
             SnapshotStore(self.store.database),
             self._objects,
@@ -184,34 +165,24 @@ class Subsystems:
 
     @cached_property
     def restores(self) -> RestoreService:
-        from shardlift.restores.service import RestoreService
-
         return RestoreService(
             self.store, self._objects, self.snapshots, self.backend, self.clock, hold_lease=self.leases.hold
         )
 
     @cached_property
     def _checker(self) -> UpgradeChecker:
-        from shardlift.service.tasks.upgrade_checks import UpgradeChecker
-
         return UpgradeChecker(self.admission, self.snapshots)
 
     @cached_property
     def upgrades(self) -> Upgrades:
-        from shardlift.service.tasks.upgrades import Upgrades
-
         return Upgrades(self.admission, self.node_versions, self._checker, self._jobs, self.audit, self.host_commands)
 
     @cached_property
     def spare_hosts(self) -> SpareHosts:
-        from shardlift.service.clusters.spare_hosts import SpareHosts
-
         return SpareHosts(self.store, self.backend, self._encryption, self.leases.hold)
 
     @cached_property
     def _node_work(self) -> NodeMaintenance:
-        from shardlift.service.tasks.node_maintenance import NodeMaintenance
-
         return NodeMaintenance(
             self.store,
             self.backend,
@@ -225,32 +196,22 @@ class Subsystems:
 
     @cached_property
     def _rejections(self) -> RejectionService:
-        from shardlift.service.tasks.rejection import RejectionService
-
         return RejectionService(self.store, self.backend, self.clock, self._create_claim)
 
     @cached_property
     def rollbacks(self) -> RollbackService:
-        from shardlift.service.tasks.rollback import RollbackService
-
         return RollbackService(
             self.store, self.backend, self.clock, self.leases.hold, self.activities, self._create_claim
         )
 
     @cached_property
     def comparisons(self) -> Comparisons:
-        from shardlift.service.tasks.comparisons import Comparisons
-
         return Comparisons(self.store, self.backend, self.clock, self.node_versions, self.leases.owner)
 
     @cached_property
     def repairs(self) -> Repairs:
-        from shardlift.service.clusters.repairs import Repairs
-
         return Repairs(self.store, self.backend, self.leases.hold, self._create_claim)
 
     @cached_property
     def groups(self) -> Groups:
-        from shardlift.service.tasks.groups import Groups
-
         return Groups(self.store, self._jobs)

@@ -1,7 +1,5 @@
 """Nodes that run but do not respond properly. tests/data/sick_nodes has the responses of real nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The backend of one simulated cluster."""
 
-from __future__ import annotations
-
 from shardlift.config.settings import Settings
 from shardlift.engine.logins import LoginThrottles
 from shardlift.engine.protocol import Engine

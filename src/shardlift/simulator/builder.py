@@ -1,7 +1,5 @@
 """Factories for simulated clusters, nodes and images."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,11 +1,8 @@
 """The path of each request to a simulated cluster: interception, availability, delays and latency."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
@@ -14,8 +11,6 @@ from shardlift.simulator.index_creation import make_refusal
 from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.lifecycle import run_policies
 from shardlift.simulator.world import SimWorld
-
-T = TypeVar("T")
 
 _FORBIDDEN = 403
 _NO_MASTER = 503
@@ -45,7 +40,7 @@ class SimCalls:
             await world.clock.sleep(world.ailments.delays.read_s)
         await self.finish(call, where, effect=False)
 
-    async def change(self, call: str, where: str, apply: Callable[[SimWorld], T]) -> T:
+    async def change[T](self, call: str, where: str, apply: Callable[[SimWorld], T]) -> T:
         """Send a change, which the master may apply late. Raises ChangeRefusedError or UnknownOutcomeError."""
 
         def apply_on_master() -> T:
@@ -100,7 +95,7 @@ def _require_recovered_state(world: SimWorld) -> None:
 def _convert_to_refusal() -> Iterator[None]:
     try:
         yield
-    except (ChangeRefusedError, UnknownOutcomeError):
+    except ChangeRefusedError, UnknownOutcomeError:
         raise
     except EngineError as error:
         raise ChangeRefusedError(

@@ -4,8 +4,6 @@ A timeout must not expire just because the machine is busy. While Shardlift work
 advances only during sleeps, not while a process waits for the CPU or the database (docs/dev/simulator.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 Each cluster is kept either in memory or in its own file, which several processes can share.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

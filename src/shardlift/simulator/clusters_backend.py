@@ -1,7 +1,5 @@
 """The backend and driver for multiple simulated clusters. Each call is routed to one cluster's simulation."""
 
-from __future__ import annotations
-
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import ClusterBackend, ImageLookup

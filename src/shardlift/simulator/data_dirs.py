@@ -4,8 +4,6 @@ There is a single cluster state, persisted in the directories of the master-elig
 an older state. That state takes effect when such a node is elected while no master with the newer state is running.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from shardlift.model.values.numbers import parse_duration

@@ -5,8 +5,6 @@ engines' documentation on shard allocation. This module deliberately shares no c
 `shardlift.planning.allocation`, so that it exposes bugs there.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase

@@ -4,18 +4,14 @@ The master applies changes in the order in which they reach it. Until then, read
 delayed on its way can be overtaken, and a client that gives up or dies cancels nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.engine.outcomes import UnknownOutcomeError
-
-T = TypeVar("T")
 
 DELAY_MAX_S = 60.0
 """The longest time between sending a change and its application."""
@@ -55,7 +51,7 @@ class MasterDelays:
     _queue: deque[_LateChange] = field(default_factory=deque)
     _idle_at_s: float = 0.0
 
-    async def deliver(self, call: str, where: str, apply: Callable[[], T]) -> T:
+    async def deliver[T](self, call: str, where: str, apply: Callable[[], T]) -> T:
         """Apply a change now or later, and return its result. Raises UnknownOutcomeError if the connection breaks."""
         delay = self.choose(call, where)
         if delay is None and not self._queue:

@@ -5,8 +5,6 @@ Each change to a host is recorded in `SimWorld.effects`. A repeated call that ch
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 

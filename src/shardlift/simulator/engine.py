@@ -1,7 +1,5 @@
 """The REST API of a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from shardlift.engine.logins import LoginThrottle

@@ -1,7 +1,5 @@
 """The data classes of a simulated cluster: nodes, indices, shard copies and recoveries. Other modules modify them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """On-demand fault injection. Faults affect only simulated clusters, never Shardlift itself."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError

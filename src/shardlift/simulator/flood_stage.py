@@ -1,7 +1,5 @@
 """The block that the engine sets on the indices of a full disk. Source: `DiskThresholdMonitor`."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from shardlift.engine.failures import CLUSTER_BLOCK

@@ -3,8 +3,6 @@
 A part is interrupted if its node stops, or no longer holds a copy. Source: `TransportForceMergeAction`.
 """
 
-from __future__ import annotations
-
 from shardlift.simulator.entities import SimForceMerge, SimMergePart
 from shardlift.simulator.state import SimClusterState
 

@@ -1,7 +1,5 @@
 """The creation of simulated indices, on request or by a rollover. Source: `MetadataRolloverService`."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from http import HTTPStatus
 

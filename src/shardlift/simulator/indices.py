@@ -1,7 +1,5 @@
 """The simulated implementation of `engine.protocol.IndicesApi`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any

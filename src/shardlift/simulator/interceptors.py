@@ -1,7 +1,5 @@
 """Hooks that let a trial observe, fail or interrupt calls to a simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

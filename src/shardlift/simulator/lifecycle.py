@@ -8,8 +8,6 @@ Sources: Elasticsearch's `IndexLifecycleRunner` and `IndexLifecycleTransition`, 
 `SkipExecution` of OpenSearch's index-management plugin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

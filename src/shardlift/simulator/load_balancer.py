@@ -1,7 +1,5 @@
 """The load balancer of a simulated cluster."""
 
-from __future__ import annotations
-
 from shardlift.errors import HookError
 from shardlift.model import Node
 from shardlift.simulator.interceptors import Interceptor

@@ -11,8 +11,6 @@ Real nodes retry joining every second. Simulated nodes retry only after a change
 that no node can join uses no CPU, even over days.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.simulator import data_dirs, movement

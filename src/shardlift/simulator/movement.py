@@ -8,8 +8,6 @@ source and target must receive the cluster state, which takes the same time for 
 a fixed, sequential overhead.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The simulated implementation of `engine.protocol.ObjectsApi`. Of all objects, only aliases can be created."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Conversion of a simulated cluster's state to what its REST API reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ Each step has the name that the engine reports. Sources: Elasticsearch's `xpack.
 `indexstatemanagement.step` of OpenSearch's index-management plugin.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Simulated reindexing of documents from one index into another."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.errors import EngineError

@@ -4,8 +4,6 @@ The new primary recovers from the local copies of the source, on a node that hel
 arrived. Its replicas may go anywhere. Sources: `MetadataCreateIndexService` and `FilterAllocationDecider`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from shardlift.model import CopyState

@@ -1,7 +1,5 @@
 """The simulated implementation of `engine.protocol.RestoresApi`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from shardlift.errors import EngineError

@@ -1,7 +1,5 @@
 """Simulated snapshot restores. All primaries of an index start together, once its data is copied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The emulator uses the basic driver instead: like CSS, it leaves a failed node down until a retry.
 """
 
-from __future__ import annotations
-
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import CannotRevertError, RevertDriver
 from shardlift.model import Image, Node

@@ -4,8 +4,6 @@ The indexes avoid full scans, because most events touch only a few of thousands 
 in table order, so that runs are reproducible.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

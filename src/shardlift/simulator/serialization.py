@@ -1,7 +1,5 @@
 """JSON serialization of a simulated cluster. Deserialization updates existing `SimNode` objects in place."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields

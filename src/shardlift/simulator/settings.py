@@ -1,7 +1,5 @@
 """The parsed settings of a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Simulated snapshots: their duration and contents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from copy import deepcopy
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The modules for allocation, shard movement, membership, data directories and snapshots operate on this state.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Collection
 

@@ -1,7 +1,5 @@
 """What surrounds the indices of a simulated cluster: templates, lifecycle policies and followers in other clusters."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from shardlift.model.cluster_objects import Body, PolicyStep

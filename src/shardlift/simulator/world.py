@@ -5,8 +5,6 @@ The simulation therefore works with any clock, and is deterministic given the sa
 docs/dev/simulator.md lists what is modeled, and the sources.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext

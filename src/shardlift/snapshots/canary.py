@@ -4,8 +4,6 @@ The task usually holds the cluster lease, so a request is stored, and the holder
 snapshot is marked before it is sent, and only a check after its end removes the mark.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -127,7 +125,7 @@ class CanarySnapshotTaker:
         """Start the snapshot, or store the error for the client. A snapshot never fails the task."""
         try:
             skipped = await self._start(request)
-        except (FencedError, StoreError):
+        except FencedError, StoreError:
             raise
         except ShardliftError as error:
             with suppress(EngineError):  # the next poll decides

@@ -1,7 +1,5 @@
 """The client's side of a snapshot while a canary waits: it stores the request, and waits for the answer."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass
 

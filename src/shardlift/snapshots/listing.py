@@ -1,7 +1,5 @@
 """Listing of a cluster's snapshots, and lookup by ID or name."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Selection, registration and safety checks of the repository that receives a cluster's snapshots."""
 
-from __future__ import annotations
-
 from shardlift.engine.protocol import Engine
 from shardlift.errors import (
     EngineError,

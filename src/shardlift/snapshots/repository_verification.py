@@ -4,8 +4,6 @@ Verification writes test files, so a check never calls this module. Nothing here
 decides what a result means.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 
@@ -60,7 +58,7 @@ class RepositoryVerifier:
         try:
             async with active_timeout(_TIMEOUT_S):
                 locations = await fetch_writable_locations(self.engine)
-        except (EngineError, TimeoutError):  # the rules report an unreachable cluster and unreadable repositories
+        except EngineError, TimeoutError:  # the rules report an unreachable cluster and unreadable repositories
             return self.cluster.verifications
         await asyncio.gather(*(self.verify(name, location) for name, location in locations.items()))
         return await self.store.load_verifications(self.cluster.id)

@@ -1,7 +1,5 @@
 """Selection of the automatic snapshots that have expired."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 

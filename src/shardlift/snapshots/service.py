@@ -5,8 +5,6 @@ descriptions, which snapshots were automatic, and the cluster's objects at that 
 one repository: a directory that its nodes share, or an adopted cluster's existing repository.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace

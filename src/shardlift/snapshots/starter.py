@@ -1,7 +1,5 @@
 """The start of a snapshot, under the cluster lease: its checks, its request and its records."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

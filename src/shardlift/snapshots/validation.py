@@ -1,7 +1,5 @@
 """Validation of snapshot names, index patterns and settings."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.errors import (

@@ -4,8 +4,6 @@ Rollback tasks written by earlier Shardlift releases are supported too. The resu
 repositories are stored in the evidence of a rollback's first sub-step, and are discarded if that sub-step runs again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Reads and replaces a cluster's encrypted connection settings, which can change while its task runs."""
 
-from __future__ import annotations
-
 from sqlalchemy import select, update
 
 from shardlift.errors import BusyError

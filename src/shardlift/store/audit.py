@@ -1,7 +1,5 @@
 """Storage of the audit log. Records are immutable, and are deleted only by age and count limits."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime

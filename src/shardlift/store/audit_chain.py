@@ -5,8 +5,6 @@ oldest records of a chain, so the rest stays intact. The same check works for th
 docs/dev/decisions/audit.md for the rationale.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -104,7 +102,7 @@ def verify_lines(lines: Iterable[str]) -> AuditVerificationResult:
 def _parse_record(line: str) -> dict[str, Any] | None:
     try:
         record = json.loads(line[line.index("{") :])
-    except (ValueError, RecursionError):  # Unrelated or truncated. A truncated record shows up as an ID gap.
+    except ValueError, RecursionError:  # Unrelated or truncated. A truncated record shows up as an ID gap.
         return None
     return (
         record if isinstance(record, dict) and record.keys() >= _REQUIRED_FIELDS and type(record["id"]) is int else None

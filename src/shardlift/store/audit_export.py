@@ -1,7 +1,5 @@
 """Progress tracking for audit log exports. Only one process at a time sends a channel's records."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

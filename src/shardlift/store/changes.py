@@ -1,7 +1,5 @@
 """Batched reads of task revisions for all clients that are waiting for changes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field

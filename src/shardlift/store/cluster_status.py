@@ -1,7 +1,5 @@
 """Checks and changes of a cluster's status, which keep conflicting requests apart."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from sqlalchemy import ScalarSelect, Update, select, update

@@ -1,14 +1,12 @@
 """Conversion between database rows or JSON and the dataclasses in `model`. Pydantic maps fields by name."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, astuple, replace
 from datetime import datetime
 from functools import cache, lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import TypeAdapter
 from sqlalchemy import Column, Row, Select, Table, Text, cast, select
@@ -33,8 +31,6 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
-T = TypeVar("T")
-
 # Maps the plan field names that earlier releases stored to their current names.
 _LEGACY_PLAN_FIELDS = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
 _NODE_CACHE_SIZE = 4096
@@ -47,7 +43,7 @@ def _get_adapter(kind: Any) -> TypeAdapter[Any]:
     return TypeAdapter(kind)
 
 
-def from_row(kind: Callable[..., T], row: Row[Any], **other: object) -> T:
+def from_row[T](kind: Callable[..., T], row: Row[Any], **other: object) -> T:
     """Build a dataclass from a database row. Keyword arguments override or add fields."""
     instance: T = _get_adapter(kind).validate_python({**row._mapping, **other})  # noqa: SLF001  (public API)
     return instance
@@ -59,7 +55,7 @@ def to_row(table: Table, value: object, **other: object) -> dict[str, object]:
     return {name: getattr(value, name) for name in names} | other
 
 
-def from_json(kind: Callable[..., T], text: str) -> T:
+def from_json[T](kind: Callable[..., T], text: str) -> T:
     instance: T = _get_adapter(kind).validate_json(text)
     return instance
 

@@ -4,8 +4,6 @@
 compared, so it is either complete or empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from datetime import datetime
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The database interface used by the store, implemented in `sqlite.py` and `postgresql.py`."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -5,8 +5,6 @@ older server on the same PostgreSQL database can add more afterwards. Converting
 older server starts no further hops for it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import Connection, Row, delete, insert, select

@@ -8,8 +8,6 @@ The file can contain several keys, one per line. The first one encrypts, and the
 rotation crash-safe: the old key stays in the file until no secret needs it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -117,7 +115,7 @@ class Encryption:
         try:
             raw = base64.b64decode(encrypted.rpartition(".")[2], validate=True)
             return key.decrypt(raw[:_NONCE_BYTES], raw[_NONCE_BYTES:], row.encode()).decode()
-        except (InvalidTag, binascii.Error, ValueError):
+        except InvalidTag, binascii.Error, ValueError:
             raise EncryptionError(
                 f"the secret of {row} was modified in the database: its master key cannot decrypt it",
                 remedy="revoke that key and create a new one",

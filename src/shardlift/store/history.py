@@ -1,7 +1,5 @@
 """Pruning of old tasks and jobs."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from sqlalchemy import delete, func, or_, select

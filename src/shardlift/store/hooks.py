@@ -3,8 +3,6 @@
 Hooks are encrypted because their URLs can be secret. Their non-sensitive fields are also stored in plain text.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import null, select, update

@@ -1,7 +1,5 @@
 """Encrypted storage of host commands. A stored policy has only the program, and the ID of the whole command."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from contextlib import suppress

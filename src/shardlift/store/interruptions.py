@@ -1,7 +1,5 @@
 """The history of task failures and waits. Each write is part of a journal transaction."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, func, insert, select, update

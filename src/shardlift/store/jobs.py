@@ -1,7 +1,5 @@
 """Storage of jobs. A hop and its task are written in one transaction, so a crash cannot start a hop twice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime

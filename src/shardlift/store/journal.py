@@ -1,7 +1,5 @@
 """The journal of a running task. Writes are rejected if the cluster lease has a newer epoch (invariant 2)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ from accepting their secrets, the stored SK has a random prefix that the user do
 starts with a dash. An older process can still revoke and re-encrypt such a key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Callable

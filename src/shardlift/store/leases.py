@@ -11,15 +11,13 @@ instead of its clock, and continues. With PostgreSQL, the work pauses (`lease_ga
 same epoch. Work that cannot pause is stopped, and the runner or `retry_on_late_renewal` restarts it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 from sqlalchemy import select, update
@@ -56,8 +54,6 @@ _LATE_RETRIES_MAX = 4  # Retries per request.
 _OWNERSHIP_QUERY = (
     "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
 )
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +149,7 @@ LeaseAcquirer = Callable[[str], AbstractAsyncContextManager[Lease]]
 """The signature of `Leases.hold`."""
 
 
-async def retry_on_late_renewal(work: Callable[[], Awaitable[_T]]) -> _T:
+async def retry_on_late_renewal[T](work: Callable[[], Awaitable[T]]) -> T:
     """Run a function that acquires a lease, retrying after a late renewal or a database stall.
 
     The function must be safe to repeat.

@@ -1,7 +1,5 @@
 """The outbox for task notifications. Each is stored before it is sent, so restarts neither lose nor repeat it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The changes that have been sent to a cluster, and that it has neither confirmed nor refused."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass
 

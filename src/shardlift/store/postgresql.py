@@ -1,7 +1,5 @@
 """The PostgreSQL backend, for deployments on several machines. It is configured by `SHARDLIFT_DATABASE_URL`."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import uuid

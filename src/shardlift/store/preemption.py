@@ -1,7 +1,5 @@
 """Preemption of comparison jobs, which hold the cluster lease for a long time and have the lowest priority."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from sqlalchemy import select, update

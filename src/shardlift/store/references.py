@@ -1,7 +1,5 @@
 """Resolution of task references: a task ID, an ID prefix, or a cluster name or ID."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Database writes for canaries: holding one, releasing it, and the switch from its upgrade to its rejection."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from sqlalchemy import Update, select, update

@@ -1,7 +1,5 @@
 """Storage of rollback data records and of the recovery tasks that undo an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Self

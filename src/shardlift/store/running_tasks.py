@@ -1,7 +1,5 @@
 """Reads the state of running tasks, without their plans and most of their sub-steps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ These rows can be the only current copy of an index. They are therefore keyed by
 even if their job ends or the cluster is removed from Shardlift.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Scheduling queries that find runnable tasks, due jobs, and clusters with changes to revert."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime
 from typing import Any
@@ -87,7 +85,7 @@ def build_due_job_params(now: datetime, kinds: Collection[str] | None, worker: s
     return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None, "worker": worker}
 
 
-def _select_due_jobs() -> Select[Any]:
+def _select_due_jobs() -> Select[*tuple[Any, ...]]:
     """Build the query for the cluster ID of each job that can make progress now.
 
     - Index rebuilds and their cleanup take priority over a task that has not started.
@@ -112,7 +110,7 @@ def _select_due_jobs() -> Select[Any]:
 DUE_JOBS = _select_due_jobs()
 
 
-def _select_clusters_with_work() -> Select[Any]:
+def _select_clusters_with_work() -> Select[*tuple[Any, ...]]:
     unfinished = select(task.c.id).where(task.c.cluster_id == cluster.c.id, task.c.status == "RUNNING").exists()
     unrestored = (
         select(setting_change.c.id)

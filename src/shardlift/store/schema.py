@@ -1,12 +1,13 @@
 """Schema creation and migration with Alembic."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 
 import structlog
 from sqlalchemy import Engine
+lazy from alembic import command
+lazy from alembic.config import Config
+lazy from alembic.util import CommandError
 
 _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
@@ -37,10 +38,6 @@ def warn_about_development_build(old_revision: str) -> None:
 
 def upgrade(engine: Engine, to: str = "head") -> None:
     """Run pending migrations. The caller must lock out other processes. Raises NewerSchemaError."""
-    from alembic import command  # noqa: PLC0415 - slow to import, and most processes find a current schema
-    from alembic.config import Config  # noqa: PLC0415
-    from alembic.util import CommandError  # noqa: PLC0415
-
     config = Config()
     config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))
     try:

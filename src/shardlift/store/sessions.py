@@ -1,7 +1,5 @@
 """Storage of web UI sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime

@@ -5,8 +5,6 @@ they are available to restore a lost cluster. If the master key is lost, they be
 secrets, they do not prevent Shardlift from starting.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The snapshots that operators request while a canary waits. The holder of the cluster lease takes them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Storage of snapshot settings, repository verification results and per-snapshot metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from datetime import datetime

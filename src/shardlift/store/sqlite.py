@@ -1,7 +1,5 @@
 """The SQLite backend: a single file in the state directory, shared by the processes of one machine."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping

@@ -6,8 +6,6 @@ Any other process that has an outdated database open runs an older version and d
 Only the server is allowed to migrate the database in that situation.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing, suppress

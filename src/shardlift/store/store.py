@@ -1,7 +1,5 @@
 """Queries for projects, clusters and tasks, and the writes that need no cluster lease, such as abort requests."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -492,8 +490,8 @@ async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
     clusters = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
     running = [row for row in tasks if row.status == TaskStatus.RUNNING]
-    for row, running_task in zip(running, await read_running_tasks(connection, running), strict=True):
-        clusters[row.cluster_id] = replace(clusters[row.cluster_id], running_task=running_task)
+    for task_row, running_task in zip(running, await read_running_tasks(connection, running), strict=True):
+        clusters[task_row.cluster_id] = replace(clusters[task_row.cluster_id], running_task=running_task)
     for cluster_id in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
         clusters[cluster_id] = replace(
             clusters[cluster_id], abandoned=await read_abandoned_histories(connection, cluster_id)

@@ -5,8 +5,6 @@ thread. An emulator with an in-memory database uses them for speed. The statemen
 as in the real store.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Awaitable, Generator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Database table definitions. All timestamps are UTC, and no query inspects the contents of JSON columns."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -3,8 +3,6 @@
 Tasks are polled frequently and are expensive to load: a task for 1,000 nodes has 13,000 sub-steps.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Storage of task time series."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from sqlalchemy import delete, insert, select

@@ -1,7 +1,5 @@
 """A lightweight history of a cluster's upgrades, rollbacks and rejections, without plans or sub-steps."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Human-readable descriptions of audit log records."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.access.audit import ACCEPTED, FAILED, SIGN_IN

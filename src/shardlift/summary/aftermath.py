@@ -1,7 +1,5 @@
 """The summary of a whole upgrade, at each approval and at the end: its ways back, what is left, and its changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The summary of a canary that has a problem while it waits, or that has outlasted its upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

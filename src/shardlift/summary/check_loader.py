@@ -1,7 +1,5 @@
 """Entry points that load the history of a cluster, and summarize a check with it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.admission.checks.comparison_history import COMPARISONS_READ

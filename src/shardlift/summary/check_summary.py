@@ -1,7 +1,5 @@
 """Check verdicts: whether a task can start, and what to fix first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

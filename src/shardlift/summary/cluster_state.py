@@ -1,7 +1,5 @@
 """The current state of a cluster, from which every summary is built."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta

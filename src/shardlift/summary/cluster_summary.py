@@ -1,7 +1,5 @@
 """Summaries of a cluster that is idle, has a problem, or is between the tasks of an upgrade path."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Summaries of query comparisons, including the latest result that an upgrade check shows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 

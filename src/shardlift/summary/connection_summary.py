@@ -1,7 +1,5 @@
 """Summaries of a cluster whose nodes are running, but that Shardlift cannot use or fully observe."""
 
-from __future__ import annotations
-
 from shardlift.errors import ConnectionProblem
 from shardlift.messages.remedy import get_commands
 from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_connection

@@ -1,7 +1,5 @@
 """The data types of a summary."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum, auto

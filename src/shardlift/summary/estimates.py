@@ -1,7 +1,5 @@
 """The facts in a check's verdict: duration, downtime, data to move, and the current release's end of life."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import date, datetime
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The facts that several summaries share."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from shardlift.errors import ConnectionProblem

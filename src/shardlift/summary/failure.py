@@ -1,7 +1,5 @@
 """Extraction of failure causes from the evidence of sub-steps."""
 
-from __future__ import annotations
-
 from shardlift.engine_logs.failure_cause import extract_logged_prefix
 from shardlift.model import Severity, StepRow, StepStatus, SubStep, Task
 from shardlift.model.task import get_failure_cause

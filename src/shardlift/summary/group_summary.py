@@ -1,7 +1,5 @@
 """Summaries of an upgrade group's check and progress."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

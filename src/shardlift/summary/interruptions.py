@@ -1,7 +1,5 @@
 """Task interruptions: failed attempts with their causes, and waits between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The reminder of the Kibana version that belongs to an upgrade."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import TaskStatus

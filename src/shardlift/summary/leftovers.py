@@ -1,7 +1,5 @@
 """The step for cluster settings that an ended task could not restore."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.messages.cleanup import describe_cleanup_retry

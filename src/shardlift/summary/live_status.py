@@ -1,7 +1,5 @@
 """The extra status details shown with the summary while a task is watched in a terminal."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

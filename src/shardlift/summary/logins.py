@@ -1,7 +1,5 @@
 """The reminder to test logins before an upgrade becomes irreversible."""
 
-from __future__ import annotations
-
 from shardlift.model import Task
 from shardlift.planning.rules.authentication import UNTESTED, logins_tested
 from shardlift.summary.wording import text

@@ -3,8 +3,6 @@
 The mode is resolved only in `choose_task_wording`, just as the executor selects a task's procedure in one place.
 """
 
-from __future__ import annotations
-
 from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.model.downtime import find_downtime_end
 from shardlift.model.task import IMAGE_CHANGING_KINDS, Mode

@@ -1,7 +1,5 @@
 """Node durations within a task, broken down into timeline segments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime

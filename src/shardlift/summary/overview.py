@@ -1,7 +1,5 @@
 """The one-sentence overview of all clusters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A task's phase and the nodes that it has stopped, derived from the task record alone."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum, auto
 

@@ -1,7 +1,5 @@
 """What a summary says about lifecycle policies: that ISM is idle, and which policies have failed during a task."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Warnings to show before an operator confirms an index rebuild."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 STOP_DASHBOARDS = (

@@ -1,7 +1,5 @@
 """The recovery options that a check reports for each stage: rejection or rollback, and then a snapshot restore."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING

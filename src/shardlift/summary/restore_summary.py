@@ -1,7 +1,5 @@
 """Summaries of snapshot restores, shared by the CLI and the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Descriptions of rollback data, of what a rollback loses, and of why an automatic rollback started."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from shardlift.messages.formatting import format_release

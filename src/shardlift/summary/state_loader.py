@@ -1,7 +1,5 @@
 """Loading of cluster states from the database and from the clusters themselves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The details behind a summary: one line each for health, clients and task, and the status of each node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

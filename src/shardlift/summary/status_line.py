@@ -1,7 +1,5 @@
 """The one-line cluster status for the "Now" column of cluster lists."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from shardlift.model import Health, WaitKind

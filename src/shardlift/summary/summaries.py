@@ -1,7 +1,5 @@
 """Entry points that select the right summary for a cluster or task, and load any extra data for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Selection of a task's summary by its phase."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.summary.cluster_state import ClusterState

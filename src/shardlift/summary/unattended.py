@@ -1,7 +1,5 @@
 """Summaries of unfinished work that no process is running. They never describe that work as in progress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.messages.quoting import command

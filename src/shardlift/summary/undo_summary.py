@@ -1,7 +1,5 @@
 """The summary of an upgrade that a rollback or a rejection is undoing, or has undone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.messages.quoting import command

@@ -1,7 +1,5 @@
 """The step for snapshot repositories that a rollback could not rotate."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.planning.advice.rotation import advise_unrotated, describe_unrotated

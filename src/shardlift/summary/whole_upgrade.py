@@ -1,7 +1,5 @@
 """Loading of what a whole upgrade has done, over all of its hops."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 

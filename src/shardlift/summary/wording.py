@@ -1,7 +1,5 @@
 """Building blocks for summary sentences: times, sizes, releases and node names."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A clock abstraction that tests and the simulator can replace."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Timeouts that do not expire merely because this process was suspended, paused or starved of CPU."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable

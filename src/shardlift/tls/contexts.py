@@ -1,7 +1,5 @@
 """TLS contexts, and validation of certificate files before the server starts listening."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 import stat
@@ -99,9 +97,9 @@ def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 
 def create_default_tls_context() -> ssl.SSLContext:
-    """Create an SSL context that trusts the system CAs and behaves the same on every Python version.
+    """Create an SSL context that trusts the system CAs.
 
-    Since 3.13, Python rejects CAs that lack newer extensions. Many operators' CAs lack them, and the engines accept
+    By default, Python rejects CAs that lack newer extensions. Many operators' CAs lack them, and the engines accept
     those.
     """
     context = ssl.create_default_context()

@@ -1,7 +1,5 @@
 """Conversion of certificates and keys from common formats: PEM with extra text, concatenated files, DER and PKCS#7."""
 
-from __future__ import annotations
-
 import base64
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Tests that the check uses the nodes' effective settings, not their driver, to decide if rollback is possible."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import ObservedHost, Policy, Readiness, Strategy

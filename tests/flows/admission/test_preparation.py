@@ -3,8 +3,6 @@
 If the client cannot wait for the preparation, it becomes the first stage of the task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests that a rehearsal which did not pass is reported with its cause, and stays in the task."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import re

@@ -1,7 +1,5 @@
 """Tests that audit records name their cluster and the cause of a refusal."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for restoring a backup into another state directory and resuming its tasks."""
 
-from __future__ import annotations
-
 import gzip
 from copy import deepcopy
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Tests that need a separate process: the imports of each command, a whole upgrade, and library logging."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for `shardlift reindex` on simulated clusters, including recovery after a server restart."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from contextlib import suppress

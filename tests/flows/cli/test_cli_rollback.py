@@ -1,7 +1,5 @@
 """Tests for `task rollback` and `task finalize` without a server, and for watching an automatic rollback."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for the snapshot commands on a simulated cluster. The API tests are in test_css_snapshots.py."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

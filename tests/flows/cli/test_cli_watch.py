@@ -3,8 +3,6 @@
 The command runs the task itself, can be interrupted at any point, and never runs it at the same time as a server.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import sqlite3

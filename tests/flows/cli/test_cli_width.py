@@ -1,7 +1,5 @@
 """Tests that command output fits the terminal width, except for lines that are meant to be copied."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pprint import pformat

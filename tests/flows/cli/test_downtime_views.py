@@ -1,7 +1,5 @@
 """Tests for how the APIs, web UI, metrics and notifications report a full-cluster restart and its rollback."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the operator sees during an upgrade path from Elasticsearch 7.17 to 9."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, Policy

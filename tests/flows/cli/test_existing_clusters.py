@@ -1,7 +1,5 @@
 """Tests for connecting to and checking existing clusters, including invalid URLs, certificates and credentials."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests for starting a server and commands concurrently on a new state directory."""
 
-from __future__ import annotations
-
 import json
 import time
 import tomllib

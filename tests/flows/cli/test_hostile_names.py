@@ -1,7 +1,5 @@
 """Tests that every kind of output escapes malicious names. Anyone who can create an index can choose one."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import json

@@ -1,7 +1,5 @@
 """Tests for the reminder about untested authentication methods before approval and finalization."""
 
-from __future__ import annotations
-
 import pytest
 from rich.console import Console
 

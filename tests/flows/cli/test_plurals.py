@@ -1,7 +1,5 @@
 """Tests that messages use the singular for a count of one."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that `restart` holds for a warning only if an operator is at a terminal."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

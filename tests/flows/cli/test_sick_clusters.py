@@ -1,7 +1,5 @@
 """What the commands say about rejected credentials, a dead canary, archived settings and a killed node."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from dataclasses import replace

@@ -4,8 +4,6 @@ Without a server, SIGTERM and `--timeout` must leave no node down. After `kill -
 are down.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Tests for what `upgrade` tells an operator before, during and after an upgrade, on a simulated cluster."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that each build has a unique version, so that installers replace older builds."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

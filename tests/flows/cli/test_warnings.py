@@ -1,7 +1,5 @@
 """Tests that library warnings, which are meant for developers, are shown only on request."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Tests that a command without a server or --watch runs the task that it starts."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.slow

@@ -3,8 +3,6 @@
 The fake sandbox here never finishes starting. tests/long/hosts uses real sandboxes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import html
 import json

@@ -1,7 +1,5 @@
 """Tests that the probe detects lost, duplicated and modified documents."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """End-to-end tests of the emulator, running in a thread with unmodified clients and injected faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests for the emulator's request journal, injected responses, reset, tokens, images and strict mode."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that an unexpected response from one cluster does not stop the work on other clusters."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

@@ -1,7 +1,5 @@
 """Tests of a task while another node has left the cluster: it moves nothing to a newer version, and waits."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that an upgrade removes the cluster settings that the new version archives, and records their values."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

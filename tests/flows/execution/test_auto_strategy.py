@@ -1,7 +1,5 @@
 """Tests for the `auto` strategy, which moves only last started copies off a node and keeps its other data."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus

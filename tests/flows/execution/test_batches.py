@@ -1,7 +1,5 @@
 """Tests for upgrading several nodes of the same zone as a batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

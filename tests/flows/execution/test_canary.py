@@ -1,7 +1,5 @@
 """Tests that an upgraded canary receives no shard copies until an operator approves it."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import BusyError

@@ -1,7 +1,5 @@
 """Tests that neither an abort nor a failure lets an unapproved canary receive shards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the check, the wait and the approval name the indices that a waiting canary leaves with one copy."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import AWARENESS_ATTRIBUTES, Policy, Strategy, SubStep, WaitKind

@@ -1,7 +1,5 @@
 """Only one record of a cluster runs a task on it, whichever state directory has that record."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

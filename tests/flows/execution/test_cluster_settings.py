@@ -1,7 +1,5 @@
 """Tests for the limit on concurrent shard recoveries per node that Shardlift sets during a task."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import RECOVERIES, Strategy

@@ -1,7 +1,5 @@
 """Tests that a stop which cannot reach its host is resent only after the checks have been repeated."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

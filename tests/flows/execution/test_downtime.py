@@ -1,7 +1,5 @@
 """Tests for full-cluster restarts, with and without an upgrade, including node failures."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that an evacuation ends, and that the other indices of a busy cluster neither extend nor fail it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Tests that the executor upgrades one node at a time and resumes after a crash at any point."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import Strategy

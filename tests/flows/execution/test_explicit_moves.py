@@ -3,8 +3,6 @@
 `test_executor.py` checks that no move is repeated after a crash.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for which conditions make a task wait and which make it fail immediately."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.execution.executor import StepEvent

@@ -3,8 +3,6 @@
 The canary restarts on the new version, and a retry completes the rejection.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

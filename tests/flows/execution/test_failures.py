@@ -1,7 +1,5 @@
 """Tests that a failed task reports the cause, reverts all settings, and can be retried or aborted."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `tests/unit/planning/test_zone_settings.py` covers all zone lists without moving nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for gates and maintenance windows, which hold a task between nodes and can be changed at any time."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -3,8 +3,6 @@
 Shardlift must evacuate, check and stop the node again before it continues.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the commands that an operator runs on a host. The engine stops only after all downloads succeed."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that a task never starts an unplanned version, no matter when the installed package changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path

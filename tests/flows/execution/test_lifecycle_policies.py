@@ -1,7 +1,5 @@
 """Tests that the work of lifecycle policies at most delays a task."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

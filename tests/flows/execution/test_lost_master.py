@@ -1,7 +1,5 @@
 """Tests for what an operator is told when a task ends or waits without a master or a host."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.execution.executor import StepEvent

@@ -1,7 +1,5 @@
 """Tests that machine learning jobs and transforms are paused while nodes restart, but not during long waits."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import EngineError

@@ -1,7 +1,5 @@
 """Tests for manual upgrades, in which an operator does the work on the hosts. The tests act as the operator."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for zone migrations, node replacements and restarts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

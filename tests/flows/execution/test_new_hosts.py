@@ -1,7 +1,5 @@
 """Tests for moving a node to a new host while keeping its ID and name."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from types import SimpleNamespace

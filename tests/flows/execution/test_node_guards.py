@@ -3,8 +3,6 @@
 Each test breaks the fact after all earlier checks have passed. They belong to `make test` even if they are expensive.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for reverting a node whose new version fails to start, where the host and the cluster allow it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

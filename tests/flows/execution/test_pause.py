@@ -1,7 +1,5 @@
 """Tests that a task pauses, resumes and aborts only between nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Tests for running an operator's host commands as subprocesses."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that Shardlift raises the recovery rate limit while it evacuates idle nodes, and restores it afterward."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

@@ -3,8 +3,6 @@
 Until then, it receives no shards and no client traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ASYNC240  (nothing else runs meanwhile)
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

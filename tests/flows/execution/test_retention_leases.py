@@ -1,7 +1,5 @@
 """Tests for waiting on retention leases before an in-place stop, so that shards recover without copying files."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 The changes are a new allocation filter, a new index without replicas, and a new node address.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

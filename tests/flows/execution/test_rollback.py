@@ -1,7 +1,5 @@
 """Tests for rolling back and finalizing an upgrade that has rollback data."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 They belong to `make test` even if they are expensive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests that a rollback rotates its repositories, and that unsafe snapshots never count as backups."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for running an operator's script on a host, using the local machine with a temporary home directory."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

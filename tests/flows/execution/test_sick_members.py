@@ -1,7 +1,5 @@
 """Tasks wait for slow members and for new credentials, but a recovery never does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

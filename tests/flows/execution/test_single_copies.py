@@ -1,7 +1,5 @@
 """Tests for restarts and moves when indices have no replicas, or have a copy on every node."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus

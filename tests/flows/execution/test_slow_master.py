@@ -1,7 +1,5 @@
 """Tests that late changes and slow reads only delay the work on a simulated cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.background.notifications import iter_task_events

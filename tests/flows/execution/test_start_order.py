@@ -1,7 +1,5 @@
 """Tests that a full-cluster restart starts the other nodes only after the node without seed hosts has booted."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 

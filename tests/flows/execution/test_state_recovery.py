@@ -3,8 +3,6 @@
 Settings and shards cannot be read until the state is recovered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

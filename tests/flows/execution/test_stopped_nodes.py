@@ -3,8 +3,6 @@
 After Ctrl-C, a command keeps running only to restart those nodes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

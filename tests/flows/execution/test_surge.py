@@ -1,7 +1,5 @@
 """Tests for the `surge` strategy, which adds a spare node, moves each shard copy once, and removes the spare."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

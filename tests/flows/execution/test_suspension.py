@@ -1,7 +1,5 @@
 """Tests that suspending and resuming the process, for example with SIGSTOP, does not fail a healthy task."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests for the final rebalancing at the end of a task."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for the temporary master, which votes while dedicated masters change zones and is removed afterward."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for zone migrations with a custom awareness attribute, forced zones in a config file, or `balance`."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import DriverError, EngineError

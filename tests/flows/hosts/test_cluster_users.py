@@ -1,7 +1,5 @@
 """Tests that each cluster runs as its own system user when Shardlift runs as root."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

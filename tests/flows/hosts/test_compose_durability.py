@@ -1,7 +1,5 @@
 """Tests that the files and records of a Compose project survive a power cut, and that a full disk is reported."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that Compose receives the stored variables and none from the shell, using a stub `docker` script."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that the helper container of a Compose node applies the same safety checks as the host agent."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

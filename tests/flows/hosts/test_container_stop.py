@@ -1,7 +1,5 @@
 """Tests that a container's stop is not carried out if it reaches the host too late."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path

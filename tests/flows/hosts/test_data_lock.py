@@ -3,8 +3,6 @@
 An untrusted lock file must never be taken to mean that no engine is running.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncIterator

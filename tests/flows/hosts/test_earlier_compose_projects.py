@@ -4,8 +4,6 @@
 directly, so they do not need Docker. `tests/long/compose/test_earlier_releases.py` runs complete tasks.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import os

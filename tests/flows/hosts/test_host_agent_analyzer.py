@@ -1,7 +1,5 @@
 """Tests for the Performance Analyzer agent, whose process has the engine's options but is not an engine."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 The sample output comes from `apt-get update` 2.6.1 and 3.0.4, with repeated lines removed.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.fake_hosts.agent_shell import open_agent_shell

@@ -1,7 +1,5 @@
 """Tests for default archive installations, whose configuration and data stay in the engine's directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the host agent refuses to manage a Graylog Data Node and explains why."""
 
-from __future__ import annotations
-
 from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 # As in Graylog's package.

@@ -1,7 +1,5 @@
 """Tests for the host agent's handling of dnf locks and of the dnf5 command line."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

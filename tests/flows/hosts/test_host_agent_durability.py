@@ -1,7 +1,5 @@
 """Tests for the agent's flushes and records, and for its report of a full disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

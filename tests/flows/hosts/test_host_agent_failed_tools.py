@@ -1,7 +1,5 @@
 """Tests that the host agent never takes the failure of a tool for a fact about the host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

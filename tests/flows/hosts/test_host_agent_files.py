@@ -1,7 +1,5 @@
 """Tests for how the host agent handles a node's files before and during a package installation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the systemd drop-in that stops Puppet, package scripts and reboots from starting a stopped engine."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 

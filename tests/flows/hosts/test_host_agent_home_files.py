@@ -1,7 +1,5 @@
 """Tests for how the host agent finds, saves and restores the operator's files in the engine's home directory."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 False positives must be avoided, or operators would ignore the warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

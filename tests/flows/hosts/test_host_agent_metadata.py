@@ -1,7 +1,5 @@
 """Tests that a rehearsal copies a node's metadata completely or not at all, and starts only in its sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

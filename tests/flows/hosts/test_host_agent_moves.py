@@ -1,7 +1,5 @@
 """Tests for the host agent commands that empty a node's data path or move a node to another host."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests for the host agent's report on whether an engine can start again, and how certain that is."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

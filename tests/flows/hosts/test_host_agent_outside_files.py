@@ -1,7 +1,5 @@
 """Tests for how the host agent finds, saves and restores a package's files outside the engine's home directory."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Tests for how the host agent prepares for Elasticsearch package scripts and undoes their side effects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

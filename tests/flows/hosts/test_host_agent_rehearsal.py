@@ -1,7 +1,5 @@
 """Tests that a rehearsal uses the systemd unit, environment and permissions that the real node will have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

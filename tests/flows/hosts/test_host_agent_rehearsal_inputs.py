@@ -1,7 +1,5 @@
 """Tests that a rehearsal gets the operator's files and host names, and blames the sandbox for what it withholds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the installation of a package after a power cut, or on a full disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for saving and restoring rollback data, using an archive installation with two data directories."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

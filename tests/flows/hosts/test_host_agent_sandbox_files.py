@@ -1,7 +1,5 @@
 """Tests that a sandbox's configuration is as readable as the node's, and that preparing it changes no live file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the host agent finds releases in all package repositories that are configured on the host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

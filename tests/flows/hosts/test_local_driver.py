@@ -3,8 +3,6 @@
 The driver must start each engine only once, find and stop it, and never affect another process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -1,7 +1,5 @@
 """Tests that the changes to a local node's directory are on disk before their records are."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for saving and restoring a local node's engine, configuration and data."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 

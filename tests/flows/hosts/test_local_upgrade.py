@@ -3,8 +3,6 @@
 Crashes at each point are covered in `long/trials`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for relaying requests to the sandbox, whose responses can exceed the output limit of one command."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that slow hosts delay neither CSS API responses nor other clusters, using a real server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tests for running commands over SSH and reporting each kind of failure, using an in-process SSH server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

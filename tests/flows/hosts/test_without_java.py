@@ -1,7 +1,5 @@
 """Tests that cluster creation fails before the download, with a remedy, if no suitable Java is installed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An upgrade that was blocked after its snapshot takes a new one."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model.requests import UpgradeRequest

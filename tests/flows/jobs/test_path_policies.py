@@ -1,7 +1,5 @@
 """A path that must rebuild old indices waits for ILM to finish its work on them."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, Strategy, UpgradePathStatus, Version, Wait, WaitKind

@@ -1,7 +1,5 @@
 """With `snapshot`, each hop and each round of rebuilds has one snapshot, and the summary lists the ways back."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, Policy, Strategy, UpgradePathStatus, WaitKind

@@ -3,8 +3,6 @@
 `tests/unit/store/test_journal.py` checks that no hop starts twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for command hooks, which remove nodes from a load balancer and add them back."""
 
-from __future__ import annotations
-
 import re
 import sys
 from dataclasses import replace

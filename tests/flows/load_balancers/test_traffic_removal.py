@@ -1,7 +1,5 @@
 """Tests that a node is removed from the load balancer before it stops and added back after it rejoins."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the ETA is close to the actual duration on simulated clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests that the runbook lists the same requests, in the same order, as Shardlift sends during an upgrade."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the shard movement benchmark on a small simulated cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

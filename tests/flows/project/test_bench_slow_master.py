@@ -1,7 +1,5 @@
 """Tests for the slow master benchmark and its fake cluster."""
 
-from __future__ import annotations
-
 import json
 import sys
 from argparse import Namespace

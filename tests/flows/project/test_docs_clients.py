@@ -1,7 +1,5 @@
 """Tests that the examples in docs/css.md run unmodified."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The CLI's response types are current, and mypy rejects a field that the server does not send."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for jobs that rebuild system indices, with crashes, aborts and plugins that write during the gap."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

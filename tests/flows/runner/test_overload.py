@@ -1,7 +1,5 @@
 """Tests that a process with late lease renewals starts no new tasks, but continues those already started."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

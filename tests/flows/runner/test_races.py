@@ -1,7 +1,5 @@
 """Tests for race conditions between operator requests and background work."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

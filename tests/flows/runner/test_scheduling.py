@@ -1,7 +1,5 @@
 """Tests for which clusters a process works on, and in which order."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable

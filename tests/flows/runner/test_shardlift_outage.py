@@ -1,7 +1,5 @@
 """Tests that an operator can finish a stopped node while Shardlift is down, and that it then stays running."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Tests that a process that cannot reach a cluster leaves the task to others, since its own network may be down."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import EngineError, ShardliftError

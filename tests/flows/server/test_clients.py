@@ -4,8 +4,6 @@ Error cases are in test_css_api.py, test_css_moves.py and test_css_snapshots.py,
 provider is a plugin that is not always available, so these tests send its calls with the same order and signatures.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests that idle, incomplete and slow client connections cannot block the server."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

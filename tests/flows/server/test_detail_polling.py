@@ -1,7 +1,5 @@
 """Tests for concurrent polling of UpgradeDetail over real connections."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the server-sent event streams of tasks and clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -3,8 +3,6 @@
 Both programs print their arguments and fail, so that their output is quoted wherever a failure is.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Tests that `shardlift serve` runs once per state directory and writes secrets to only one file."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

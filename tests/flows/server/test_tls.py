@@ -1,7 +1,5 @@
 """Tests for serving TLS, reloading renewed certificates, and reporting invalid certificate files."""
 
-from __future__ import annotations
-
 import signal
 import ssl
 import tomllib

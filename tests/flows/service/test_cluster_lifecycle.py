@@ -1,7 +1,5 @@
 """Tests for interrupted cluster creation and deletion, and for conflicts between deletions and tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

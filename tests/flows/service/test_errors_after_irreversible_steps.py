@@ -1,7 +1,5 @@
 """An error that follows an irreversible step reports that step."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import ShardliftError

@@ -1,7 +1,5 @@
 """Tests for rollback permissions and for the rehearsal that precedes a rollback."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the errors of task control and of a busy cluster advise only commands that work in that state."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

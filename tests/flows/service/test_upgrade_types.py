@@ -3,8 +3,6 @@
 `tests/unit/service/test_upgrade_types.py` covers all pairs of images.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 tests/long/engines/test_scenarios.py runs the same scenarios on real nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that simulated time does not run ahead of the work on a cluster, even on a busy machine."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

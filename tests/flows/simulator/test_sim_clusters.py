@@ -1,7 +1,5 @@
 """Tests for creating simulated clusters through the service and sharing them between processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests that a new simulated cluster of any topology either turns green or is rejected with a one-line error."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A property test: ignoring rules removes wrong predictions, and changes nothing else about a simulated task."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterator
 from dataclasses import replace

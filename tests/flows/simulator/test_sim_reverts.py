@@ -1,7 +1,5 @@
 """Seeded trials in which the new version fails on one node during a rolling upgrade."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Hand-picked rollback trials: a crash after each sub-step, and manual node starts at critical moments."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

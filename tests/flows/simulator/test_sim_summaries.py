@@ -1,7 +1,5 @@
 """Tests that the summary trials pass, and that they notice a false alarm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Tests for snapshots while a canary waits. `long/engines/test_canary_snapshots.py` restores one on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext, suppress

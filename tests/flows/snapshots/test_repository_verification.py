@@ -3,8 +3,6 @@
 The `long` suite runs the same checks on real nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

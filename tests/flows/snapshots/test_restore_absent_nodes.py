@@ -1,7 +1,5 @@
 """Tests that a restore never replaces data that only an absent node has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 `long/engines/test_snapshots_during_upgrade.py` shows on real nodes which snapshots it can.
 """
 
-from __future__ import annotations
-
 import pytest
 from sqlalchemy import update
 

@@ -3,8 +3,6 @@
 `tools/make_old_home.py COMMIT` records the directories, and names each cluster after its state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ A client writes and searches throughout. The server is killed with `kill -9` whi
 while the playbook runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

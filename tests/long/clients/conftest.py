@@ -1,7 +1,5 @@
 """Fixtures for tests with third-party API clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clients.sdks import build_sdk_clients

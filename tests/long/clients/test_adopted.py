@@ -1,7 +1,5 @@
 """Tests of four unmodified API clients against a secured cluster that is adopted over SSH."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

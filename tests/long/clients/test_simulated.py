@@ -1,7 +1,5 @@
 """Tests of four unmodified API clients against a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Tests on real Docker 28, its containerd image store, rootless Docker and Podman, with a fake search engine."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

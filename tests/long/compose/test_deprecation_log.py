@@ -1,7 +1,5 @@
 """The deprecation logs of real nodes in containers: on the console as text or JSON, and in a file."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.compose import images

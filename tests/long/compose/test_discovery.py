@@ -1,7 +1,5 @@
 """The discovery check reads a container's environment and its configuration files."""
 
-from __future__ import annotations
-
 from tests.support.compose.examples import THREE, start_three_nodes
 from tests.support.compose.projects import NAME
 

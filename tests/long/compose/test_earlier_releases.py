@@ -1,7 +1,5 @@
 """Tests that restore or delete Compose rollback data saved by an earlier release, using the fake engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.compose.earlier_release import COMMITS, upgrade_with_earlier_release

@@ -1,7 +1,5 @@
 """Test of a major version upgrade of a real Elasticsearch node in a Compose project, after one by hand has failed."""
 
-from __future__ import annotations
-
 from tests.support.compose import images
 from tests.support.compose.projects import SampleProject
 from tests.support.compose.vendor_projects import EIGHT, SEVEN, assert_rehearsed, write_elasticsearch_project

@@ -1,7 +1,5 @@
 """Tests with real search engines in Compose projects. `real/compose` covers OpenSearch on a named volume."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -98,7 +96,7 @@ def write_continuously(project: SampleProject) -> Iterator[None]:
             try:
                 with project.open_client(service) as client:
                     response = client.put(f"/books/_doc/{len(acknowledged)}", json={"text": "probe"}, timeout=90)
-            except (httpx.TransportError, AssertionError):  # its container is being replaced
+            except httpx.TransportError, AssertionError:  # its container is being replaced
                 continue
             if response.is_success:
                 acknowledged.append(response.json()["_id"])

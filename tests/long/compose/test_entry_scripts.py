@@ -1,7 +1,5 @@
 """Tests of how the entrypoint scripts of vendor images affect the checks and container shutdown."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

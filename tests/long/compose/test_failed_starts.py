@@ -1,7 +1,5 @@
 """Tests that a container failure is diagnosed from its most recent exit, even if it has restarted since."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that fail each Docker command and file write of an upgrade, rollback and rejection (see `sweep.py`)."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests of failures and user interference during a Compose task, with real Docker and the fake engine."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for Compose projects that share files, where the next `up -d` would upgrade the other project unchecked."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node

@@ -3,8 +3,6 @@
 They use real Docker and the fake engine.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

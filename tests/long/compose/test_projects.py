@@ -1,7 +1,5 @@
 """Tests of different Compose project layouts and workflows, with real Docker and the fake engine."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests for a floating tag that points to a newer version than the container runs, using the fake engine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node

@@ -1,7 +1,5 @@
 """Tests that unsupported Compose setups are refused before anything stops, and that the remedies work."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

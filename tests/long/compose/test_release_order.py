@@ -1,7 +1,5 @@
 """The order of releases that are newer than Shardlift, from a real image."""
 
-from __future__ import annotations
-
 from tests.support.compose import images
 from tests.support.compose.examples import start_elasticsearch
 from tests.support.compose.projects import NAME

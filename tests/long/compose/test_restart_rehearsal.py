@@ -1,7 +1,5 @@
 """The rehearsal of a restart, in a Compose project with a real engine."""
 
-from __future__ import annotations
-
 from tests.support.compose.examples import start_opensearch
 from tests.support.compose.projects import NAME, SampleProject
 from tests.support.engine.secured import UPGRADE_ACCOUNT

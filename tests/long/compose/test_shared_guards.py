@@ -1,7 +1,5 @@
 """Tests that Compose projects get the same safety checks as nodes managed by systemd."""
 
-from __future__ import annotations
-
 from tests.support.compose.examples import FAKE_NEW, write_fake_node
 from tests.support.compose.projects import NAME, SampleProject
 

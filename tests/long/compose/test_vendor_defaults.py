@@ -1,7 +1,5 @@
 """Tests with real engines in Compose projects that rely on the entrypoint scripts of vendor images."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.compose.examples import NEW, OLD

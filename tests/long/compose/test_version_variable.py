@@ -1,7 +1,5 @@
 """Tests of when an upgrade updates the Compose version variable, with real Docker and the fake engine."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.compose.examples import (

@@ -3,8 +3,6 @@
 They use secured nodes with all modules, and the roles that `cluster role` prints.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests on real nodes of which snapshots count as backups, and which are protected from deletion."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

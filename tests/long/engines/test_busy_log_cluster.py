@@ -1,7 +1,5 @@
 """Tests of real nodes while lifecycle work is running. Only Elasticsearch 6.8 is available with a real ILM."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

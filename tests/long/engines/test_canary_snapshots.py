@@ -1,7 +1,5 @@
 """Tests that the old version restores a snapshot from the canary's wait, and that a new master prevents one."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

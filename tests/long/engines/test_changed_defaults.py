@@ -1,7 +1,5 @@
 """Tests that follow the advice about changed defaults on real nodes, and confirm what fails without it."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The first task upgrades one node and is aborted during the second. The second ta
 canary. The server is killed twice while a task is paused, and twice while one is running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

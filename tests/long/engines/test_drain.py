@@ -1,7 +1,5 @@
 """Test of the drain strategy on a real cluster, where one node fails to start until the operator repairs it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the current release finishes an upgrade of real nodes during which an earlier release crashed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests on real nodes that an evacuation waits only for copies that the engine is going to move."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests of `shardlift check URL` against externally created, secured clusters."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

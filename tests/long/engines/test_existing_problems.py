@@ -1,7 +1,5 @@
 """Tests that the check warns about a real node that already rejects writes, and that the remedies work."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

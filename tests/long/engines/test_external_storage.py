@@ -1,7 +1,5 @@
 """Tests that real nodes report the settings that indicate data stored outside their data paths."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.planning.rules.rollback_data import find_storage_problems

@@ -1,7 +1,5 @@
 """Tests for detecting an account's document and field filters. On Elasticsearch, these need a trial license."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 from pathlib import Path

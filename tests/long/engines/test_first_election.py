@@ -1,7 +1,5 @@
 """Tests that real nodes elect a master after a full-cluster restart from Elasticsearch 6.8, and can roll back."""
 
-from __future__ import annotations
-
 import json
 
 import httpx

@@ -3,8 +3,6 @@
 The server is killed with `kill -9` after each of the 13 sub-steps of a node.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.demo.environment import run_under_load

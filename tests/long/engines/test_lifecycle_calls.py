@@ -1,7 +1,5 @@
 """Tests of the requests for ILM that a rebuild sends or prints. Only Elasticsearch 6.8 is available with a real ILM."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests on real nodes of Elasticsearch 9.5, which answers `_cluster/state` without asking the master."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that the local driver upgrades a real node from 2.19.4 to 3.4.0."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Test that upgrades a real node with a full-cluster restart, writes to it, and rolls it back."""
 
-from __future__ import annotations
-
 import json
 
 import httpx

@@ -1,7 +1,5 @@
 """Tests that externally authenticated users can still log in after an upgrade, using a real LDAP server."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -3,8 +3,6 @@
 Only the full Elasticsearch 6.8 has ingest processors and machine learning, which it reports as attributes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Iterator

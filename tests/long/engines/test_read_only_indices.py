@@ -1,7 +1,5 @@
 """Tests that the printed request turns a closed index, which would become read-only, into one that is rebuilt."""
 
-from __future__ import annotations
-
 import httpx
 
 from shardlift.images.catalog import ImageCatalog

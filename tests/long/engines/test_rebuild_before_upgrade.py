@@ -1,7 +1,5 @@
 """One secured OpenSearch 2 node with old indices of all kinds reaches OpenSearch 3 with one check and one upgrade."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

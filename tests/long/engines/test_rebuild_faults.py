@@ -1,7 +1,5 @@
 """Tests that `reindex` keeps an index and its writes if the copy is damaged or deleted, or if the disk is full."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that old indices keep their dates when a later version rebuilds them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

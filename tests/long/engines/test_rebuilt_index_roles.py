@@ -1,7 +1,5 @@
 """Tests what a role on an index's old name allows after a rebuild, and that the printed remedy restores the rest."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests on real nodes that an upgrade keeps the copies of each shard, and reports those that it cannot keep."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

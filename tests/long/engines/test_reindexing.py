@@ -1,7 +1,5 @@
 """Tests of index rebuilds on a real cluster, with and without the engine's `_reindex` API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

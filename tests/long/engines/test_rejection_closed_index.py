@@ -3,8 +3,6 @@
 Elasticsearch 6.8 omits closed indices from the routing table, so an evacuated canary still stores their shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

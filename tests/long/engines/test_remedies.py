@@ -4,8 +4,6 @@ Clusters are slow to start, so each is reused for several problems. Each is upgr
 that only silences a rule. test_remedy_cases.py covers the remedies that consist only of API requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Tests that each printed remedy, sent verbatim, clears the finding and its cause without unannounced data loss."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace

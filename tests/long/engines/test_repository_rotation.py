@@ -1,7 +1,5 @@
 """Tests on a real node of rollbacks whose repository is unregistered or cannot be rotated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

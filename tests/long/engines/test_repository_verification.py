@@ -1,7 +1,5 @@
 """Test of snapshot repository verification on three real nodes that do not share the repository directory."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,11 +1,8 @@
 """Tests of the REST engine client against real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
 
 import httpx
 import pytest
@@ -17,8 +14,6 @@ from tests.support.engine.cluster import LocalEngineCluster, run_real_cluster
 
 _DOCS = 200
 _SIZE_REFRESH_INTERVAL_S = 10.0
-
-T = TypeVar("T")
 
 
 async def _create_test_indices(cluster: LocalEngineCluster) -> None:
@@ -223,7 +218,7 @@ async def _wait_for_unassigned_shards(engine: RestEngine) -> list[ShardCopy]:
     return await _poll_until_truthy(fetch_unassigned_shards)
 
 
-async def _poll_until_truthy(read: Callable[[], Awaitable[T | None]]) -> T:
+async def _poll_until_truthy[T](read: Callable[[], Awaitable[T | None]]) -> T:
     """Call `read` with exponential backoff until it returns a truthy value, and return that value."""
     pause_s = 0.05
     async with asyncio.timeout(60):

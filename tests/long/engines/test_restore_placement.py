@@ -1,7 +1,5 @@
 """Tests on real nodes that a restored index can start, and that nothing takes it away again."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Tests of `snapshot restore` on a secured node of each engine, with the roles that `cluster role` prints."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Tests of upgrade, rollback, repository rotation and restore on a real node with the S3 plugin."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests that a restore tolerates a failed safety snapshot only for an unreadable shard, and reports the index."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

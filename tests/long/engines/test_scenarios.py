@@ -3,8 +3,6 @@
 `tests/flows/simulator/test_scenarios_sim.py` expects the same results from the simulator.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Tests of an upgrade with OpenSearch's dedicated search nodes, which hold mounted indices without a data role."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

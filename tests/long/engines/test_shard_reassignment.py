@@ -1,7 +1,5 @@
 """Tests of shard reassignment and unexpected cluster changes during manual tasks on three real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

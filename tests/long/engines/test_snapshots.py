@@ -1,7 +1,5 @@
 """Test that the unmodified SDK can take a snapshot of real nodes and then start an upgrade that requires one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Test that a snapshot of a partly upgraded cluster is not offered for a rollback, and really cannot serve as one."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

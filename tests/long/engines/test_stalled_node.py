@@ -3,8 +3,6 @@
 The `504` cases add a proxy that gives up on the request, while the cluster continues with it.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

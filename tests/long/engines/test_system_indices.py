@@ -3,8 +3,6 @@
 The tests share one cluster, and restore the old indices from a snapshot. The last one upgrades it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of a comparison's template tests, on a local node that is upgraded in place like the sandbox."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tests that the check reports exactly the templates that the target rejects, and that its requests correct them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

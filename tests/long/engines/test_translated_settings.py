@@ -1,7 +1,5 @@
 """Tests that a real node starts with a translated configuration that originally had obsolete settings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Mapping
 

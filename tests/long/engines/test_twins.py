@@ -1,7 +1,5 @@
 """Test that an application gets the same answers on the day after a rebuild. `TWIN_SEEDS=17,18` selects seeds."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Tests of each upgrade hop on real nodes, and of the whole path from Elasticsearch 6.8 to OpenSearch 3.4."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

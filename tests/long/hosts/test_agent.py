@@ -4,8 +4,6 @@ The installed engine is a fake (`fake_engine.py`). The packages that the agent i
 rehearses are real.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that an application works through an upgrade of the full packages, a rejection and disaster recovery."""
 
-from __future__ import annotations
-
 import json
 import threading
 from functools import partial

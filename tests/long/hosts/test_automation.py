@@ -1,7 +1,5 @@
 """Tests of upgrades that CI jobs run on real hosts, without a server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of version comparisons on real hosts: OpenSearch 2.19.4 with 3.4.0, and Elasticsearch 7.17 with 8.19.0."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

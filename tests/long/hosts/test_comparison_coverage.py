@@ -1,7 +1,5 @@
 """Test that a sampled comparison prints a command, and that this command finds what the sample hides."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

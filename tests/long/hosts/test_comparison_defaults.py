@@ -1,7 +1,5 @@
 """Tests that a comparison reports the defaults of its two real sandbox nodes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that use a comparison as an upgrade gate, and confirm each finding on the upgraded node."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

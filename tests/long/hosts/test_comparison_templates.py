@@ -3,8 +3,6 @@
 tests/long/engines/test_template_comparison.py confirms the finding on an upgraded node.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """SSH to a host fails just when its node is to stop, and another node leaves the cluster meanwhile."""
 
-from __future__ import annotations
-
 import time
 
 from tests.support.real_hosts.books import BooksCluster

@@ -1,7 +1,5 @@
 """The deprecation log and the other warnings of default clusters, on real nodes over SSH."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.cli_process import run_cli_command

@@ -3,8 +3,6 @@
 The earlier releases and the hosts are real. The engine is fake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import Callable, Iterator

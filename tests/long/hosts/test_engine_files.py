@@ -1,7 +1,5 @@
 """Tests for the operator's files in the engine's home directory, with releases that each bundle their own JDK."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

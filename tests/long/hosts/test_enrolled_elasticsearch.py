@@ -1,7 +1,5 @@
 """Three enrolled Elasticsearch nodes go from 8.19 to 9 with the printed account and the printed remedies."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

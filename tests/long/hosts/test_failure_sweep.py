@@ -1,7 +1,5 @@
 """Tests that fail each agent call of a full-cluster restart upgrade and of a rejection (see `sweep.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

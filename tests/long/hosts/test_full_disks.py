@@ -1,7 +1,5 @@
 """Tests that fill a host's root disk before each change of the host agent, and during each installation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.real_hosts.disk_faults import FullDisk

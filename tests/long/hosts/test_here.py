@@ -3,8 +3,6 @@
 Run `make bundle` first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -14,6 +12,7 @@ from pathlib import Path
 from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts.books import VERSION
 from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.python import install_python
 from tests.support.real_hosts.rack import PROJECT, Rack
 from tests.support.real_hosts.upgrades import fetch_node_versions, wait_for_host_cleanup
 
@@ -26,6 +25,7 @@ kill -{} $!; wait $!; echo $?"""
 
 def install_bundle(rack: Rack) -> None:
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
+    install_python(rack, HOST)
     rack.run(HOST, "tar x && cd shardlift-* && sudo ./install", bundle.read_bytes())
 
 

@@ -1,7 +1,5 @@
 """Upgrade and rollback of a real Elasticsearch node whose host has a history."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.real_hosts.default_operator import fetch_findings

@@ -1,7 +1,5 @@
 """Sanity checks for the test hosts that other tests rely on: SSH access, cleanup and a secured cluster."""
 
-from __future__ import annotations
-
 import httpx
 import pytest
 

@@ -1,7 +1,5 @@
 """One node goes from Elasticsearch 7.17 to 9, with only the printed remedies."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """An operator follows the printed way out of an abandoned claim, and of a restore that deletes Shardlift's account."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import uuid

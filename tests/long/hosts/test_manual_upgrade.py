@@ -1,7 +1,5 @@
 """Tests of manual upgrades under client load, in which a script runs each printed command on its host."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

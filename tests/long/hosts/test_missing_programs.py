@@ -1,7 +1,5 @@
 """Tests that missing host programs are detected before any node stops, using the fake engine."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that move real Elasticsearch nodes with password-protected certificates to other hosts."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

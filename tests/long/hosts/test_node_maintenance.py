@@ -1,7 +1,5 @@
 """Test that restarts, patches, replaces and moves real nodes over SSH, under client load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -3,8 +3,6 @@
 All tests examine the same run. It prints where it saves the transcript, and the hosts' configuration and logs.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tests for the operator's edits of a package's files outside the home directory. Only the engine is fake."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that engines installed according to the vendors' documentation need no manual steps."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests in which another program takes the package lock after the checks. The agent waits two minutes for it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

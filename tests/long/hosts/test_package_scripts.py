@@ -1,7 +1,5 @@
 """Tests that installing a vendor package preserves the operator's files and settings. No node is started."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

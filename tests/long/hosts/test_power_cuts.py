@@ -1,7 +1,5 @@
 """Tests that cut a host's power after each change of the host agent, and during each installation."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

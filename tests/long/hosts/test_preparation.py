@@ -1,7 +1,5 @@
 """Test of the Python SDK's default timeout against real hosts whose rehearsal takes three minutes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

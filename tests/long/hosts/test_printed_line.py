@@ -1,7 +1,5 @@
 """Tests of the commands that `--by-hand` prints, using a package that mimics the vendor's but has a fake engine."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that move nodes of a production-like cluster between hosts and zones, using the CSS SDK under load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator

@@ -5,8 +5,6 @@ predicts a report if it names the feature or request that breaks. Known misses a
 docs/benchmarks.md stay true.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

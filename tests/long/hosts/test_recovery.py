@@ -1,7 +1,5 @@
 """Rehearsal, package rollback and restore with a real, secured OpenSearch node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

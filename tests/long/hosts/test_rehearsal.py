@@ -1,7 +1,5 @@
 """Tests of rehearsals with real node metadata: OpenSearch 2.19.4 to 3.4.0, and Elasticsearch 7.17 to 8.19.0."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor

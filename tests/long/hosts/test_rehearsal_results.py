@@ -1,7 +1,5 @@
 """Tests that a rehearsal passes only if the real node will start, and that any other result shows its cause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.real_hosts.early_elasticsearch_7 import HOST, JAVA_11, adopt_early_node, fetch_version, send_request

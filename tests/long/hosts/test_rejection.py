@@ -1,7 +1,5 @@
 """Tests that a rejection reverts a canary on a real host to its old package, under client load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """The order of releases that are newer than Shardlift, from a real node and each kind of package."""
 
-from __future__ import annotations
-
 import base64
 from datetime import date
 

@@ -1,7 +1,5 @@
 """Tests that the host commands in remedies run verbatim, and clear both the finding and its cause."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

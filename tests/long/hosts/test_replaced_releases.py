@@ -1,7 +1,5 @@
 """Tests of tasks on hosts where the installed release differs from the running one, using the fake engine."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

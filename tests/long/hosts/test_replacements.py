@@ -1,7 +1,5 @@
 """Tests that replace a node's data directory or host over SSH, using the fake engine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rehearsal of a restart, on a real node."""
 
-from __future__ import annotations
-
 import time
 
 from tests.support.real_hosts.operators import start_operator_session

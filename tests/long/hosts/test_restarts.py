@@ -3,8 +3,6 @@
 They use the fake engine (`tests/support/real_hosts/fake_engine.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

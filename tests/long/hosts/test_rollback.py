@@ -1,7 +1,5 @@
 """Tests that upgrade small clusters on real hosts with a full-cluster restart, write data, and roll back."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

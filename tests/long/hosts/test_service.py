@@ -3,8 +3,6 @@
 Run `make bundle` first, because the hosts have no internet access.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any
@@ -14,6 +12,7 @@ import pytest
 from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
+from tests.support.real_hosts.python import install_python
 from tests.support.real_hosts.rack import PROJECT, Rack, get_host_address
 from tests.support.scripting_examples import list_units
 
@@ -42,6 +41,7 @@ def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> BooksCluster:
     """A cluster of fake engines, whose first host also runs the Shardlift service."""
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
     books = create_fake_cluster(rack, tmp_path_factory.mktemp("books"))
+    install_python(rack, HOST)
     rack.run(HOST, "tar x", bundle.read_bytes())
     rack.run(HOST, "cd shardlift-* && sudo ./install && sudo shardlift service install")
     return books

@@ -1,7 +1,5 @@
 """Remedies that edit a node's settings, each followed by a restart of a node with only the package's settings."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.real_hosts.default_elasticsearch import (

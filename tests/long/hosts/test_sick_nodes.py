@@ -1,7 +1,5 @@
 """Three secured Elasticsearch nodes are upgraded while one is paused, one has no master, or the API key is deleted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

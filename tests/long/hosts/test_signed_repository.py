@@ -1,7 +1,5 @@
 """Tests with the real dnf and a repository whose metadata is signed, like that of OpenSearch 3."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the SSH transport on real hosts: reboots, power loss, changed host keys and sudo."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The first enrolled Elasticsearch node has no seed hosts, and rejoins after five full-cluster restarts in a row."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sqlite3

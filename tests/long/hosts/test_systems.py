@@ -1,7 +1,5 @@
 """Tests of upgrade and rollback on systems other than Debian 12."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

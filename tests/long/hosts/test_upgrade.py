@@ -1,7 +1,5 @@
 """Tests that upgrade secured clusters on real hosts over SSH with dnf, apt and archives, under client load."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test that adopts a secured cluster on real hosts and upgrades it over SSH, using only the web UI."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from concurrent.futures import ThreadPoolExecutor

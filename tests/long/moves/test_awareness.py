@@ -1,7 +1,5 @@
 """Tests of allocation awareness on real engines: file settings, replica balance and auto-expanded indices."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Test of the `surge` strategy on real nodes, where the spare node dies with the only copy of a shard."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

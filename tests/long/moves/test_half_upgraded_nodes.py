@@ -4,8 +4,6 @@ The operator runs the engine's start script in the node's directory, as the engi
 hand over the master role and stop the node again before it continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

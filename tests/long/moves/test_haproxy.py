@@ -1,7 +1,5 @@
 """Tests that an upgrade behind a real HAProxy causes no errors for a client that never retries."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket
@@ -186,7 +184,7 @@ class StubBackend:
                 await self.released.wait()
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
             await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass  # the health check closed the connection
         finally:
             writer.close()

@@ -1,7 +1,5 @@
 """Tests of zone migrations, node replacements and batched upgrades on real nodes, under client load."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

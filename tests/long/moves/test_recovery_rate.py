@@ -1,7 +1,5 @@
 """Test that the recovery rate limit is raised while idle real nodes are evacuated, and restored afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Tests that each file operation on a local node can be repeated after a crash at any point."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

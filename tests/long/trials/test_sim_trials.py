@@ -3,8 +3,6 @@
 `make sim` verifies that the same seeds find no violations without the bugs.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

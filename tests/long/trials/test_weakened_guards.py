@@ -3,8 +3,6 @@
 Each bug is injected into a copy of the package, which a separate pytest process imports instead of the original.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

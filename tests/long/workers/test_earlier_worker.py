@@ -1,7 +1,5 @@
 """Test of a worker from release 3e474f9c that shares a PostgreSQL database with the current server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Test that a worker continues its sub-step after a late lease renewal, if no other worker has taken over."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

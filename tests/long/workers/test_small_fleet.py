@@ -1,7 +1,5 @@
 """Test that workers sharing a PostgreSQL database complete every upgrade despite injected faults."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The simulated trials cover stalls at every other point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Awaitable

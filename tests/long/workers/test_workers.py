@@ -1,7 +1,5 @@
 """Tests in which three workers upgrade 200 simulated and 3 real clusters under every type of fault."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

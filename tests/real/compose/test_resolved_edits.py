@@ -1,7 +1,5 @@
 """Tests that previews of planned edits match how Compose resolves the edited files. No container is needed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

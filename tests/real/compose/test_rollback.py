@@ -1,7 +1,5 @@
 """Test that upgrades and rolls back a real, unnamed OpenSearch node with a Compose volume and a sidecar."""
 
-from __future__ import annotations
-
 from tests.support.compose.examples import NEW, OLD, SECRET, define_idle_service, start_opensearch
 from tests.support.compose.projects import NAME, SampleProject
 from tests.support.compose.round_trip import upgrade_and_roll_back

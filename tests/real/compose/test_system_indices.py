@@ -1,7 +1,5 @@
 """Test that rebuilds the system indices of one node with the image's demo security, which has default passwords."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Fixtures for the host tests in CI. CI starts with an empty cache, so they build only what these tests need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that host problems that would prevent a restart are reported before shutdown, using the fake engine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

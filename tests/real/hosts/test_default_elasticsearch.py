@@ -1,7 +1,5 @@
 """Rehearsal, upgrade, rollback and restore of one Elasticsearch node, as its package sets it up."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.real_hosts.default_elasticsearch import TARGET, VERSION, create_default_cluster

@@ -1,7 +1,5 @@
 """Tests that an upgrade keeps the operator's engine files and certificates. Only the engine is fake."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

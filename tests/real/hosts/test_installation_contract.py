@@ -4,8 +4,6 @@ Each gets an identical host with a held package, a unit in /etc/systemd/system, 
 a removed bundled plugin and a strict umask. Most hosts have no security settings. Only the engine is fake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

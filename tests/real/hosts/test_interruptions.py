@@ -1,7 +1,5 @@
 """Test that SIGTERM and `--timeout` leave no node down when no server is running, using the fake engine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

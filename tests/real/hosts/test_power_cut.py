@@ -1,7 +1,5 @@
 """One real power cut during an upgrade. `long/hosts/test_power_cuts.py` cuts the power after every change."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.real_hosts.disk_faults import PowerCuts

@@ -3,8 +3,6 @@
 The hosts, package managers and systemd are real. The engine is `tests/support/real_hosts/fake_engine.py`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test of a node whose installed release differs from the running one, so a restart would change its version."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

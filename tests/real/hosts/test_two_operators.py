@@ -1,7 +1,5 @@
 """Two state directories restart the same hosts at the same time, with the fake engine."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """Test that upgrades a secured cluster on real hosts over SSH with apt, under client load."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

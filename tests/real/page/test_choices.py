@@ -1,7 +1,5 @@
 """Browser tests that the web UI submits exactly what the user saw and chose."""
 
-from __future__ import annotations
-
 import re
 
 from playwright.sync_api import BrowserContext, Page, expect

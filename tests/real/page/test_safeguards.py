@@ -1,7 +1,5 @@
 """Tests that the web UI prevents mistakes that would lose a cluster, a node's data or a maintenance window."""
 
-from __future__ import annotations
-
 from playwright.sync_api import BrowserContext, Page, expect
 
 from tests.support.browser.gallery import format_node_name, make_closed_window

@@ -1,7 +1,5 @@
 """Tests that each web UI state matches the cluster, is accessible, and fits a mobile screen."""
 
-from __future__ import annotations
-
 import re
 
 from axe_playwright_python.sync_playwright import Axe

@@ -1,7 +1,5 @@
 """Browser tests of web UI workflows, including mobile layouts, multiple tabs, server restarts and guest access."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test scenarios for nodes, settings, shards and master voting."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Discovery of the calls and parsers in `engine/`, so that new ones cannot go untested."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import sys

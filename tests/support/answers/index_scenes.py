@@ -1,7 +1,5 @@
 """Test scenarios for index rebuilds."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 If the test archive supports security, it is enabled with the roles that Shardlift prints.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Recorded engine responses in tests/data/answers, and the transports that record and replay them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

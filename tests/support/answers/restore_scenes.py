@@ -1,7 +1,5 @@
 """Test scenarios for recovery: restores, repository re-registration, and the privileges that both need."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

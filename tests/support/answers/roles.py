@@ -1,7 +1,5 @@
 """Exceptions to the rule that the security roles printed by Shardlift allow every engine call."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Test scenarios for the data that a comparison reads from a cluster."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from shardlift.engine.calls import ROOT

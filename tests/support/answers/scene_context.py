@@ -1,7 +1,5 @@
 """The context in which a test scenario runs: real nodes or their recorded responses."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -5,8 +5,6 @@ privileged account with which Shardlift makes the call: `reader` for `check URL`
 recovery, `manager` for the shardlift_restore role, `comparer` for samples, and otherwise `admin`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 from tests.support.answers import (

@@ -1,7 +1,5 @@
 """Replays the responses of sick nodes, which `tools/record_sick_nodes.py` has recorded."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test scenarios for repositories and snapshots."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 

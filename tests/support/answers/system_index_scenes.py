@@ -1,7 +1,5 @@
 """Test scenarios for the requests that rebuild a system index."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A test client for the API of a real service, with a manually advanced clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

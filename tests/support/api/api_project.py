@@ -1,7 +1,5 @@
 """A test project with a simulated cluster behind the real API. Many tests share one service."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

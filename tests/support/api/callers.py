@@ -1,7 +1,5 @@
 """Test callers for each permission level, and the permissions that the manual grants them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Helpers for the snapshot endpoints of the CSS API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.api.api_project import ApiProject

@@ -3,8 +3,6 @@
 The request generator is synchronous, so the service runs in a separate thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -13,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import httpx
 import requests
@@ -35,7 +33,6 @@ if TYPE_CHECKING:
     from schemathesis import Case
     from schemathesis.schemas import APIOperation
 
-T = TypeVar("T")
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 _CALL_TIMEOUT_S = 60
@@ -90,7 +87,7 @@ class FuzzTarget:
     ended: str
     loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
 
-    def run(self, work: Awaitable[T]) -> T:
+    def run[T](self, work: Awaitable[T]) -> T:
         async def await_result() -> T:
             return await work
 

@@ -1,7 +1,5 @@
 """The API and the web UI of a simulated two-node cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A real server that upgrades a simulated cluster while tests attack it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -114,7 +112,7 @@ def _wait_for_server(process: subprocess.Popen[str], state_dir: Path) -> str:
             try:
                 url = str(json.loads((state_dir / "serve.json").read_text())["url"])
                 client.get(f"{url}/docs")
-            except (OSError, ValueError, httpx.TransportError):
+            except OSError, ValueError, httpx.TransportError:
                 time.sleep(0.1)
                 continue
             return url

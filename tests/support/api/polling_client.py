@@ -1,7 +1,5 @@
 """A client that polls the upgrade details of a test cluster with signed requests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace

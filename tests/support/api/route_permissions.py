@@ -5,8 +5,6 @@ CSS API, and `A` for the native API prefix. A route that requires more permissio
 entry with those values in its path or body.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

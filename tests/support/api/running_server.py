@@ -3,8 +3,6 @@
 The server runs in a separate thread at 1,000 times real speed, because the clients block the test thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
@@ -15,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import structlog
@@ -43,8 +41,6 @@ from shardlift.timing.clock import Clock, SystemClock
 from tests.support.api.uvicorn_server import serve_in_event_loop
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.clusters.worlds import make_cluster
-
-T = TypeVar("T")
 
 OLD, NEW = make_sim_image("2.19.4"), make_sim_image("3.4.0")
 SAME = replace(OLD, id="image-opensearch-2.19.4-patched", display_name="2.19.4_1.1.0_1217", priority=2)
@@ -117,7 +113,7 @@ class RunningServer:
         self._names = (f"css-{number}" for number in itertools.count(1))
         self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
 
-    def run_coroutine(self, work: Coroutine[Any, Any, T]) -> T:
+    def run_coroutine[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the server's thread and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(_TIMEOUT_S)
 
@@ -197,7 +193,7 @@ class RunningServer:
         return sign_request(method, self.url + path, ak=who.ak, sk=who.sk, now=SystemClock().now(), body=body)
 
 
-def poll_until(read: Callable[[], T], condition: Callable[[T], bool]) -> T:
+def poll_until[T](read: Callable[[], T], condition: Callable[[T], bool]) -> T:
     """Call `read` until its result satisfies the condition, and return that result."""
     deadline_s = time.monotonic() + _TIMEOUT_S
     while not condition(result := read()):

@@ -1,7 +1,5 @@
 """Helpers that run `shardlift serve` as a child process."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

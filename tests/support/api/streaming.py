@@ -1,7 +1,5 @@
 """ASGI clients for testing event streams and long polls against a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """A client that signs, sends and polls like the Terraform provider, and validates each response."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

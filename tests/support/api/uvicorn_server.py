@@ -3,8 +3,6 @@
 The server runs in a separate thread or in the test's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """HTTP clients for the web UI, with and without a session."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A minimal browser without JavaScript, for testing the web UI in-process."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

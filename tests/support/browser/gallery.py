@@ -1,7 +1,5 @@
 """Example clusters in every state that the web UI can show, for tests and screenshots."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Fixtures for a server with simulated clusters and for Debian's Chromium."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -4,8 +4,6 @@ While a task runs, all clients poll the cluster and the task, and each response 
 state.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter, deque

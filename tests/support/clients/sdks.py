@@ -1,7 +1,5 @@
 """Adapters that give four unmodified SDKs one interface: take an operation and a request, return the response."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

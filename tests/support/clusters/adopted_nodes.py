@@ -1,7 +1,5 @@
 """Fake nodes of a cluster that Shardlift can adopt."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Simulated clusters without a service or a database."""
 
-from __future__ import annotations
-
 from shardlift.simulator.builder import build_world
 from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.world import SimWorld

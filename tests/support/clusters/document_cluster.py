@@ -3,8 +3,6 @@
 Its errors follow the responses in the `system_indices` scene and in long/engines/test_system_indices.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Sample clusters for dry run tests, and an independent validator for the planned shard moves."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Each response follows the vendor's class that its comment cites.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Minimal HTTP servers that act as nodes and can respond, reset the connection or hang."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable
@@ -75,7 +73,7 @@ class FakeNode:
                 head += "" if reply.location is None else f"\r\nlocation: {reply.location}"
                 writer.write(head.encode() + b"\r\n\r\n" + body)
                 await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass
         finally:
             writer.close()

@@ -1,7 +1,5 @@
 """Sample tasks with known sub-step durations, for ETA tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

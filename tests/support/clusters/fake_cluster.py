@@ -1,7 +1,5 @@
 """A fake cluster that implements a few REST endpoints and can lose or corrupt documents."""
 
-from __future__ import annotations
-
 import json
 import threading
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A clock for tests that run simulated clusters in real time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Serializes responses as `filter_path` does, with `*`, `**` and exclusions, and caches their large parts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Hashable
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """One service with many simulated clusters."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The trials must detect these bugs. Otherwise, passing trials would prove nothing about the unmodified code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any

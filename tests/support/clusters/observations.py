@@ -1,7 +1,5 @@
 """Factories for the cluster observations that rule and planner tests use. The defaults describe a healthy cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime

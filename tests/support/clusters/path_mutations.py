@@ -1,7 +1,5 @@
 """Mutations that inject bugs into jobs, preparation and index rebuilds, for the upgrade path trials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A simulated engine that reports a given upgrade readiness."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

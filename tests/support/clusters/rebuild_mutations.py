@@ -1,7 +1,5 @@
 """Mutations that inject bugs into index rebuilds, for the rebuild trials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Index rebuilds on a simulated cluster, without a job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

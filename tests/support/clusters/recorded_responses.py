@@ -1,7 +1,5 @@
 """Engine responses from the recordings in `tests/data/engine`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

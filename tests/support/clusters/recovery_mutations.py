@@ -1,7 +1,5 @@
 """Mutations that inject bugs into full-cluster restarts, rollbacks and rejections. See `mutations.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from unittest.mock import patch

@@ -4,8 +4,6 @@ Like real nodes, it returns more fields than Shardlift needs and supports `filte
 `benchmarks/check_url.py` measures therefore match those of a real cluster.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

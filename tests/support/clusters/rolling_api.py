@@ -1,7 +1,5 @@
 """The REST endpoints of the fake cluster in `rolling_state.py`. An endpoint that it lacks returns 400."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass

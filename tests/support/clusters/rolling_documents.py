@@ -4,8 +4,6 @@ They follow the recordings in `tests/data/answers/opensearch-2.19.4`. The fields
 size. Of the fields that it filters out, such as mappings and most statistics, only a part is present.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence

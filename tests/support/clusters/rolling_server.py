@@ -3,8 +3,6 @@
 Each node listens at its own loopback address while it runs. One background thread owns the state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -5,8 +5,6 @@ without a time limit. It has no index changes, no client traffic and no allocati
 `cluster.routing.allocation.enable`.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import time

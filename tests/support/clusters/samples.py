@@ -1,7 +1,5 @@
 """Images, clusters, tasks and findings with typical values."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -4,12 +4,10 @@ Tests identify nodes by their position in the plan, because real nodes can elect
 upgraded last.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from shardlift.engine.protocol import Engine
 from shardlift.execution.executor import StepEvent
@@ -28,8 +26,6 @@ from shardlift.model import (
 )
 from shardlift.model.requests import UpgradeRequest
 from shardlift.service.service import Service
-
-T = TypeVar("T")
 
 FIRST, SECOND, THIRD = POSITIONS = ("first", "second", "third")
 REBALANCE = "cluster.routing.rebalance.enable"
@@ -110,7 +106,7 @@ class ScenarioCluster:
     def get_position(self, name: str | None) -> str:
         return next(position for position, known in self.names.items() if known == name)
 
-    async def poll_until(self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
+    async def poll_until[T](self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
         """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""
         clock = self.service.clock
         deadline_s = clock.elapsed_s() + _WAIT_TIMEOUT_S

@@ -8,8 +8,6 @@ target. Timing and wording are not compared. The comparison is looser where the 
 identical indices can move first, and after rebalancing only the number of copies per node counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A service that creates clusters with the `sim` driver."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

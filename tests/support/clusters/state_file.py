@@ -1,7 +1,5 @@
 """Edits to the simulated cluster of a state directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

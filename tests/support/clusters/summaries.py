@@ -1,7 +1,5 @@
 """A sample cluster at each stage of an upgrade, and its task summary."""
 
-from __future__ import annotations
-
 import html
 import re
 from dataclasses import replace

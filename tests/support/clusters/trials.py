@@ -1,7 +1,5 @@
 """Fixtures for tests that run fault injection trials."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

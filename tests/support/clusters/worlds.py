@@ -1,7 +1,5 @@
 """A simulated cluster with a real service and database, and helpers to run, crash and verify its tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import Counter

@@ -3,8 +3,6 @@
 Requires root. The binaries are unpacked instead of installed, so no Docker service is added to this machine.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

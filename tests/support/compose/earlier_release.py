@@ -1,7 +1,5 @@
 """A Compose project that an earlier release has upgraded, and that still has its rollback data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.compose.examples import FAKE_NEW

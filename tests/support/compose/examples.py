@@ -1,7 +1,5 @@
 """Sample Compose projects, modeled on public ones, and functions that start them."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Upgrade and rollback commands for a project with the fake engine, and their expected results."""
 
-from __future__ import annotations
-
 from tests.support.compose.examples import (
     FAKE_NEW,
     FAKE_OLD,

@@ -1,7 +1,5 @@
 """Image creation with `docker load`, because `docker build` would copy the engine's files several times."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Stand-ins for the vendors' images, which the tests cannot pull. tests/vendors.md lists what they reproduce."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Variants of the private Docker engine: Docker 28 with each image store, rootless Docker, and Podman."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A Compose project under test, with helpers for Docker commands, Shardlift commands and HTTP requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,4 +1,4 @@
-"""A stand-in for the image `python:3.11-slim`, which the tests cannot pull.
+"""A stand-in for the image `python:3.15-slim`, which the tests cannot pull.
 
 Like the original, it is a Debian system whose pip installs to /usr/local. Its containers cannot reach a package index,
 so it also supplies the wheels of Shardlift's dependencies.
@@ -11,7 +11,7 @@ import zipfile
 from pathlib import Path
 
 from tests.support.compose.image_archive import load_image
-from tests.support.real_hosts import base
+from tests.support.real_hosts import base, python
 
 _REQUIREMENTS = [Path(__file__).parents[3] / "requirements" / name for name in ("runtime.txt", "pip.txt")]
 # The base layer has these programs, and the original does not.
@@ -23,7 +23,11 @@ _VARIABLES = ["PATH=/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", "PIP_NO_
 def _download_wheels(directory):
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", directory]
     for file in _REQUIREMENTS:
-        subprocess.run([*download, "--python-version=3.11", "--only-binary=:all:", "-r", file], check=True, timeout=900)
+        subprocess.run(
+            [*download, f"--python-version={python.VERSION}", "--only-binary=:all:", "-r", file],
+            check=True,
+            timeout=900,
+        )
 
 
 def build_python_image(docker):
@@ -37,11 +41,14 @@ def build_python_image(docker):
         for program in _MISSING:
             (root / f"usr/bin/.wh.{program}").touch()
 
+        subprocess.run(["tar", "-C", root, "-xf", python.get_python_archive()], check=True)
         local = root / "usr/local"
-        (local / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-        (local / "bin/python").symlink_to("/usr/bin/python3.11")
+        (local / "pyvenv.cfg").write_text(
+            f"home = {Path(python.PROGRAM).parent}\ninclude-system-site-packages = false\n"
+        )
+        (local / "bin/python").symlink_to(python.PROGRAM)
         (local / "bin/pip").write_text(_PIP)
         (local / "bin/pip").chmod(0o755)
         with zipfile.ZipFile(next(wheels.glob("pip-*"))) as pip:
-            pip.extractall(local / "lib/python3.11/site-packages")
-        load_image(docker, "python:3.11-slim", root, {"Env": _VARIABLES}, lambda entry: entry)
+            pip.extractall(local / f"lib/python{python.VERSION}/site-packages")
+        load_image(docker, f"python:{python.VERSION}-slim", root, {"Env": _VARIABLES}, lambda entry: entry)

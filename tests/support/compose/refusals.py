@@ -1,7 +1,5 @@
 """Commands that Shardlift must refuse for an unsupported Compose project."""
 
-from __future__ import annotations
-
 from shardlift.model import Severity
 from tests.support.compose.examples import (
     FAKE_NEW,

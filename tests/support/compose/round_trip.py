@@ -1,7 +1,5 @@
 """An upgrade followed by a rollback, with assertions after each."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A small disk for tests that run out of disk space."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """Compose projects that rely on the entrypoint scripts of the vendors' images."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Wrappers around `docker` and `sync` that log Shardlift's calls and inject failures or user actions."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -4,8 +4,6 @@ SQLAlchemy keeps one cache per engine. Each test and each command creates a new 
 statement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """An empty template database for tests to copy, because the migrations take longer than many tests."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from contextlib import closing

@@ -3,8 +3,6 @@
 Database triggers log which worker started each sub-step and which worker held each cluster lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

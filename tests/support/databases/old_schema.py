@@ -1,7 +1,5 @@
 """Databases with the schemas of earlier Shardlift versions."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing

@@ -1,8 +1,5 @@
 """State directories of earlier releases, recorded by `tools/make_old_home.py COMMIT`."""
 
-from __future__ import annotations
-
-import os
 import tarfile
 from pathlib import Path
 
@@ -12,16 +9,8 @@ STATE_DIR_ARCHIVES = {
 
 
 def unpack_state_dir(commit: str, state_dir: Path) -> None:
-    """Extract the state directory that was recorded for a commit.
-
-    Avoids `extractall`: Python 3.11.2 lacks its `filter` argument, and newer versions warn without it.
-    """
+    """Extract the state directory that was recorded for a commit, with its modes and times."""
     with tarfile.open(STATE_DIR_ARCHIVES[commit]) as archive:
-        for member in archive:
-            path, content = state_dir / member.name, archive.extractfile(member)
-            if content is None:
-                path.mkdir(exist_ok=True)
-            else:
-                path.write_bytes(content.read())
-            path.chmod(member.mode)
-            os.utime(path, (member.mtime, member.mtime))  # simulated clusters catch up from this time
+        archive.extractall(
+            state_dir, filter=lambda member, _: member.replace(uid=None, gid=None, uname=None, gname=None)
+        )

@@ -1,7 +1,5 @@
 """A PostgreSQL server for tests, with a new database for each test."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

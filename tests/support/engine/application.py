@@ -4,8 +4,6 @@ It writes through aliases and pipelines, rolls over indices, and runs a stored s
 search. Elasticsearch 6.8 has neither data streams nor vectors, so there it uses a rollover alias with an ILM policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Requests that put a cluster into a state that blocks an upgrade."""
 
-from __future__ import annotations
-
 from tests.support.remedies.remedy_parser import RestRequest
 
 ALLOCATION = "cluster.routing.allocation"

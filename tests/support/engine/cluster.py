@@ -1,7 +1,5 @@
 """A real local cluster in a temporary state directory, which is removed when the test ends."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

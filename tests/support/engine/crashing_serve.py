@@ -4,8 +4,6 @@ POINTS is a file with a JSON list of [what, node, order] entries. The server rem
 entry triggers only once.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A search that makes every supported engine write to its deprecation log."""
 
-from __future__ import annotations
-
 RULE = "no_deprecated_requests"
 PRIVATE_TERM = "patient-zero"
 # All releases log `include`. Elasticsearch 8.19 also logs `from` and `to`, which 9 rejects.

@@ -3,8 +3,6 @@
 They select the C1 compiler only, which saves a third of the CPU time, and disable heap pre-touching.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

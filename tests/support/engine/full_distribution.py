@@ -4,8 +4,6 @@ The test archives have almost no modules. Here, OpenSearch gets all modules, a b
 job-scheduler and k-NN plugins. Elasticsearch 6.8.23 is the vendor's own distribution, with X-Pack.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

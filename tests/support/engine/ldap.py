@@ -1,7 +1,5 @@
 """A real LDAP server on loopback, with one user whose group is listed in `memberOf`."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

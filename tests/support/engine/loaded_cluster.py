@@ -1,7 +1,5 @@
 """Real clusters with test documents, a CSS API client, and a client that generates traffic during tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

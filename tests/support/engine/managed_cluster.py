@@ -1,7 +1,5 @@
 """A real cluster that is managed by an in-process service."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -10,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.backends.real import RealBackend
@@ -26,8 +24,6 @@ from shardlift.service.startup import open_service
 from shardlift.timing.clock import SystemClock
 from tests.support.engine.cluster import LocalEngineCluster, log_progress, make_task_runner
 from tests.support.remedies.remedy_parser import RestRequest, parse_remedy_options
-
-T = TypeVar("T")
 
 _PROJECT = "p" * 32
 _WAIT_TIMEOUT_S, _POLL_INTERVAL_S = 60, 0.05
@@ -84,7 +80,7 @@ class ManagedCluster:
         assert not outcome.body["errors"], outcome
         await self.request_engine("POST", f"/{index}/_flush")
 
-    async def poll_until(
+    async def poll_until[T](
         self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool], timeout_s: float = _WAIT_TIMEOUT_S
     ) -> T:
         """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""

@@ -1,7 +1,5 @@
 """A stub Elasticsearch plugin that only registers the settings of mounted indices."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ No build of the security plugin for OpenSearch 1 is available. That release ther
 and the plugin of OpenSearch 2 fills it. The other indices have only the names of the real ones.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Sequence

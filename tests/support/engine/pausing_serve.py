@@ -1,7 +1,5 @@
 """A server that suspends itself after given steps of a system index rebuild, so that a test can inject a fault."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A minimal OpenSearch plugin: a descriptor and a JAR with one class, generated without a compiler."""
 
-from __future__ import annotations
-
 import struct
 import zipfile
 from pathlib import Path

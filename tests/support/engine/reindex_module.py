@@ -1,7 +1,5 @@
 """The `reindex` engine module, assembled from Maven artifacts because the test archives lack it."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Per-node snapshot directories, which simulate a repository path that is not shared between hosts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ruamel.yaml import YAML

@@ -1,7 +1,5 @@
 """An adopted, secured node with a snapshot repository, for testing the restore commands."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Sequence

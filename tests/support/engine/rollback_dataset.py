@@ -1,7 +1,5 @@
 """Test data for rollbacks: the documents that exist before the upgrade, and the changes made after it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A real node with delayed state recovery, for tests of snapshots around a rollback."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """OpenSearch's real `repository-s3` plugin, and a SeaweedFS server on a network with only loopback. Needs root."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Helpers that upgrade a real cluster with the unmodified SDK, through a server that tests can kill."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -103,7 +101,7 @@ class CrashingServer:
         assert self._process is not None
         try:
             announced = json.loads((self._home / "serve.json").read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return bool(announced["pid"] == self._process.pid)
 

@@ -5,8 +5,6 @@ script, this module performs one action on one node, as an operator's playbook w
 `python -m tests.support.engine.secured start NODE-DIRECTORY ENGINE`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os
@@ -63,7 +61,7 @@ class SecuredNode:
         try:
             process = psutil.Process(int((self.home / "pid").read_text()))
             return process if process.status() != psutil.STATUS_ZOMBIE else None
-        except (OSError, psutil.NoSuchProcess):
+        except OSError, psutil.NoSuchProcess:
             return None
 
 

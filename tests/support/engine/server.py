@@ -1,7 +1,5 @@
 """Helpers for real upgrade tests: a server that can be killed, and a client that monitors the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A local single-node cluster named `small`, which the CLI creates, restarts and upgrades."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The steps of snapshot tests on real nodes: write documents, run a command, and read the documents back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import httpx

@@ -1,7 +1,5 @@
 """An adopted cluster behind a stalling relay, and checks of its state that use only its REST API."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

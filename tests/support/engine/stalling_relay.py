@@ -4,8 +4,6 @@ The master answers a change only after every node has applied it, and its reads 
 on any other node therefore delays the change, as a long garbage collection would.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

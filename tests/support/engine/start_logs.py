@@ -1,7 +1,5 @@
 """The console output that `tools/record_start_logs.py` has recorded from real nodes."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Engines without OpenSearch's security plugin, which the tests cannot obtain for every release."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Packages of OpenSearch 1, 2 and 3 without the security plugin, each with a bundled JDK."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from pathlib import Path

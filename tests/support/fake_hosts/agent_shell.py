@@ -1,7 +1,5 @@
 """A harness that runs host agent functions in a temporary directory, with stubs for the host's programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

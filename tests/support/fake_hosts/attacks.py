@@ -4,8 +4,6 @@ An engine can be compromised. Its user owns the node's `config`, `data`, `logs` 
 cluster's `snapshots` directory, in which Shardlift works as root. `TRAPS` lists the traps at paths that Shardlift uses.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Fake engines and JVMs written as shell scripts, which provide real files and processes without a large archive."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """A local fake node with data and an edited configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A fake host agent, for testing how Shardlift handles the agent's responses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

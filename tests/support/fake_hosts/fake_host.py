@@ -5,8 +5,6 @@ that, removes a hold, and preserves edited files. It replaces an unedited file, 
 .rpmnew file in place.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

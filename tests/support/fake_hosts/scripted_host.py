@@ -1,7 +1,5 @@
 """A host that returns predefined responses to host agent commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.hosts.agent import systemd as agent

@@ -1,7 +1,5 @@
 """A parser that finds the programs that a shell script runs. It only supports the host agent's coding style."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

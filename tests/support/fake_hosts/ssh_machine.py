@@ -1,7 +1,5 @@
 """In-process SSH servers that each run commands in their own directory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

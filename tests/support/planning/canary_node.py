@@ -1,7 +1,5 @@
 """A sample canary node, with its old and new images."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.support.clusters.observations import make_observed_node

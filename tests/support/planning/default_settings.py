@@ -1,7 +1,5 @@
 """Rule inputs that use or override the defaults that an upgrade changes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

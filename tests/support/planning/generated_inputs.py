@@ -1,7 +1,5 @@
 """Hypothesis strategies that generate rule inputs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import strategies as st

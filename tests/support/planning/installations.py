@@ -1,7 +1,5 @@
 """Nodes with standard and custom installation paths, and the commands that the web UI offers for them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import ObservedNode

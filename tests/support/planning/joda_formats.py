@@ -1,7 +1,5 @@
 """Joda date formats, each with a date in that format. Real nodes confirm the translations."""
 
-from __future__ import annotations
-
 # The Joda format, its java.time translation, and a date.
 EXACT = (
     ("YYYY-MM-dd HH:mm:ss", "uuuu-MM-dd HH:mm:ss", "2020-06-15 10:11:12"),

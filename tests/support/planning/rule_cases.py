@@ -1,7 +1,5 @@
 """For each rule, an input that makes it block or warn."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Rule inputs for clusters with tiers and dedicated nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 The host reports each event over the rack's network, because its disk and its processes may be lost at any of them.
 """
 
-from __future__ import annotations
-
 import re
 import socketserver
 import threading

@@ -4,8 +4,6 @@ Archive installations use the layout that docs/hosts.md requires: /opt/elasticse
 directory. The cluster has a plugin that the archives and packages do not include.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Hosts with a single fake node, on which a plain `apt-get install` or `dnf install` would go wrong."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Cached resources that all racks of test hosts on this machine share: tools, the SSH key and the base system."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

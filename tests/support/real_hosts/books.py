@@ -8,8 +8,6 @@ python -m tests.support.real_hosts.books
 The first run installs the cluster and saves the hosts' disks. Later runs only boot hosts with copies of these disks.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

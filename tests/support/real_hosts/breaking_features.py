@@ -1,7 +1,5 @@
 """Features for the application of `full_cluster.py`. Four of them break between OpenSearch 2.19 and 3."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.engine.application import SampleApplication

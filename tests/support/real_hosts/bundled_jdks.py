@@ -3,8 +3,6 @@
 Each store has one CA that no other release has. As in Temurin 11, its alias does not identify it as the JDK's.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Nodes whose operator has added a private CA to the bundled JDK, and changed other files of the engine."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hosts with the fake engine and many unrelated files, links and mounts that a faulty recovery could damage."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.real_hosts.books import VERSION, BooksCluster

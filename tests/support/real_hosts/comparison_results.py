@@ -1,7 +1,5 @@
 """Helpers that find the snapshots that a comparison used, and any files into which it leaked data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 h1 and h2 are in rack a, and h3 is in rack b. The nodes have no `node.name`, and discover each other by host name.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -3,8 +3,6 @@
 Only the heap differs from Elastic's installation guide. tests/vendors.md lists the stand-ins.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """An operator of a default Elasticsearch cluster, who uses only what Shardlift and its manual print."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

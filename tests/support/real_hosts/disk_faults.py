@@ -1,7 +1,5 @@
 """Power cuts and full disks at each change that the host agent makes. The host needs `Rack.move_to_ext4`."""
 
-from __future__ import annotations
-
 import re
 import time
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 The fake engine starts with damaged files that a real one refuses, so each scenario also compares the node's files.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """An operator who runs commands under disk faults. One task meets many faults, and may need one retry after each."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

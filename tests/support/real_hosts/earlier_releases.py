@@ -1,7 +1,5 @@
 """Helpers that run the commands of an earlier Shardlift release, without a server."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ This release accepts the index setting `index.mapper.dynamic`, and then never st
 The host's repositories also offer 7.17.29 and 8.19.0.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

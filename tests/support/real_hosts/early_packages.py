@@ -1,7 +1,5 @@
 """Packages of OpenSearch 1 and early 2 with the fake engine. Their owners and configuration files differ from 2.19."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.real_hosts import fake_release, packages

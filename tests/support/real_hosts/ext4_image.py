@@ -3,8 +3,6 @@
 Killing a test host is not a power cut, because the machine's page cache survives. Shutting down the file system is.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

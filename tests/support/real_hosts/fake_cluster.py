@@ -1,7 +1,5 @@
 """The `books` cluster with the fake engine, installed from a deb, an rpm or a .tar.gz file."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The files of an OpenSearch release whose JVM is the fake engine (`fake_engine.py`)."""
 
-from __future__ import annotations
-
 import zipfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Snapshots of a host's entire file system, for comparison before and after an operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 

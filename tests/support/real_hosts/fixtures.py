@@ -4,8 +4,6 @@ If the HOSTS_DIR directory contains a running rack, the tests reuse it and leave
 wait for it once.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Files in and next to a node's directories that belong to neither the engine nor Shardlift."""
 
-from __future__ import annotations
-
 from tests.support.real_hosts.books import BooksCluster
 
 DATA = "/var/lib/opensearch"

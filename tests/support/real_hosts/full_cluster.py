@@ -1,7 +1,5 @@
 """The `books` cluster from full distribution packages, with the sample application and simulated ISM activity."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """An Elasticsearch 7.17 host after years of maintenance by hand."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A full comparison of two hosts, which verifies that a node is identical after a move to a new host."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

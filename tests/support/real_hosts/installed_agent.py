@@ -3,8 +3,6 @@
 Shardlift connects as USER, whom sudo allows to run only the agent. Tests administer the hosts as `ops`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.support.engine.secured import UPGRADE_ACCOUNT

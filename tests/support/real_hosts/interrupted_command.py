@@ -5,8 +5,6 @@ order, a node to skip, and the command's own arguments. `kill` happens after the
 the journal records its result.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import signal

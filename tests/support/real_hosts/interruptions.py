@@ -1,7 +1,5 @@
 """A scenario that interrupts an upgrade of real hosts while no server is running."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

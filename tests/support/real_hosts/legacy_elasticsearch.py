@@ -1,7 +1,5 @@
 """One Elasticsearch 7.17 node from the deb package, without security, with settings and indices that have aged."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Definitions for clusters on hosts that lack Python and the RPM tools."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.real_hosts.books import BooksCluster

@@ -4,8 +4,6 @@ The minimal engines force two substitutions. They have no synonym filter, so an 
 Version 7.10 knows no secure setting but the seed, so the operator's keystore entry is a seed.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

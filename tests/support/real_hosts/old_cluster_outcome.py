@@ -1,7 +1,5 @@
 """What applications find in the old cluster after its upgrade, and in a node that was restored from its snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

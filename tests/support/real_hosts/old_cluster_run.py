@@ -1,7 +1,5 @@
 """An operator upgrades the old cluster in a terminal. The record of that run holds what they saw, and the outcome."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Helpers that run the CLI commands with which an operator upgrades and recovers the `books` cluster."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

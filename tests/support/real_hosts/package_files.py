@@ -3,8 +3,6 @@
 tests/vendors.md lists the vendor behavior that they reproduce, and where they differ.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

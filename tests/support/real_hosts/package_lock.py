@@ -1,7 +1,5 @@
 """Helpers that hold the dpkg or rpm lock on a host, like a package manager that is waiting at a prompt."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager

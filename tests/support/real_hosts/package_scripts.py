@@ -3,8 +3,6 @@
 Scripts have their deb names; `posttrans` exists only in an rpm. NAME and ENVIRONMENT are placeholders.
 """
 
-from __future__ import annotations
-
 Release = tuple[int, ...]
 
 ROOT_OWNS_HOME = (2, 13)  # in earlier OpenSearch packages, the service user owns the binaries

@@ -5,8 +5,6 @@ vendors' compression formats, at the fastest level. Archives bundle a JVM. Packa
 at /srv/share/jdk.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shutil

@@ -21,8 +21,6 @@ number of racks can run at once, all with the same addresses.
 The hosts see the shared packages and a JVM at /srv/share, read-only. All of them can write to /srv/backups.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The expected state of the hosts after any kind of recovery."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.real_hosts.books import VERSION, BooksCluster

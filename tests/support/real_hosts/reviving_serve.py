@@ -4,8 +4,6 @@ POINTS lists the events at which it kills itself (see `../engine/crashing_serve.
 so this process imports the modules once and forks each server.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

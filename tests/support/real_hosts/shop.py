@@ -1,7 +1,5 @@
 """Test data for which two engine versions return different results, and helpers that run the comparison."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

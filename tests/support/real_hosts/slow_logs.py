@@ -1,7 +1,5 @@
 """Helpers that record search slow logs on a real node, as described in the manual."""
 
-from __future__ import annotations
-
 import gzip
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each node is master-eligible, holds data, and can store snapshots in /srv/backup
 the release in `TARGETS`. The first run installs a cluster and saves its disks. Later runs only boot copies of them.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

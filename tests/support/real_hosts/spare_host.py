@@ -1,7 +1,5 @@
 """A spare host for node replacements, and its certificate."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.real_hosts.books import SPARE, BooksCluster

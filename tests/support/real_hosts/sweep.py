@@ -6,8 +6,6 @@ The list of calls comes from a run without faults. To save time, the printed com
 injected, so one task encounters many faults before it must succeed. Between tasks, the sweep saves a checkpoint.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

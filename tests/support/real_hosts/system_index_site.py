@@ -1,7 +1,5 @@
 """Three secured hosts with system indices from OpenSearch 1, adopted with the admin certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

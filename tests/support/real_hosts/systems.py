@@ -1,7 +1,5 @@
 """Additional operating systems for the test hosts, built by upgrading a copy of the Debian 12 base system."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from functools import partial

@@ -1,7 +1,5 @@
 """A transcript of long commands in a terminal: what stays on the screen, and the live views that asked a question."""
 
-from __future__ import annotations
-
 import re
 import select
 import shlex

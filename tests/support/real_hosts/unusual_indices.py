@@ -1,7 +1,5 @@
 """Indices with unusual mappings and settings, such as long-lived clusters accumulate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

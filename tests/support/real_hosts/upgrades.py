@@ -1,7 +1,5 @@
 """Helpers for tests that upgrade the `books` cluster over SSH."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Remedy test cases: a cluster state, the finding that it causes, and the failure that the remedy must prevent."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from shardlift.model import Strategy, TaskKind

@@ -1,7 +1,5 @@
 """Probes for the failures that rules prevent. Each provokes one on a real cluster and returns whether it occurred."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -4,8 +4,6 @@ It covers requests that modify a cluster and commands of other programs. Each en
 prints, so adding one requires an update here. `unit/planning/test_remedy_ledger.py` compares this list with the source.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 # Endpoints whose modules are missing from the engines' test archives.

@@ -1,7 +1,5 @@
 """A parser that splits a remedy into its alternatives and extracts the requests of each."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

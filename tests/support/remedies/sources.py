@@ -1,7 +1,5 @@
 """A scanner that finds the requests and commands that the source code prints, grouped by function."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Templates that a later release rejects, each with a document that its index must accept."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from shardlift.model.cluster_objects import ObjectKind

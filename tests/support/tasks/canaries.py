@@ -1,7 +1,5 @@
 """Simulated upgrades that wait at the canary, and the expected state after a rejection."""
 
-from __future__ import annotations
-
 from shardlift.model import (
     EXCLUDE_NAME,
     HookKind,

@@ -1,7 +1,5 @@
 """Full-cluster restart upgrades of a simulated cluster, and the expected state after a rollback."""
 
-from __future__ import annotations
-
 from shardlift.model import (
     HookKind,
     Policy,

@@ -1,7 +1,5 @@
 """A simulated operator who performs the host steps of a manual upgrade."""
 
-from __future__ import annotations
-
 from shardlift.model import (
     Node,
     Policy,

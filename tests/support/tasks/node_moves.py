@@ -1,7 +1,5 @@
 """The expected state of a simulated cluster after its nodes have moved."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.model import Task

@@ -1,7 +1,5 @@
 """Zone migration requests, and the expected placement of shard copies."""
 
-from __future__ import annotations
-
 from shardlift.model.requests import MigrateRequest
 from tests.support.clusters.worlds import SimulationLab
 

@@ -1,7 +1,5 @@
 """Generates old indices with their surroundings from a seed, as the requests that create them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any

@@ -5,8 +5,6 @@ counter of a series that was rolled over early. An application writes to a serie
 an early one also moves writes.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

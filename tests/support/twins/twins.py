@@ -1,7 +1,5 @@
 """Applies a history on a node of the previous major version, and restores it twice on a node of the current one."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

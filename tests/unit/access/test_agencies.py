@@ -3,8 +3,6 @@
 A project without agencies accepts any agency name. Otherwise a request needs an agency that allows its action.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import httpx

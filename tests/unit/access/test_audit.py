@@ -1,7 +1,5 @@
 """Tests that the audit log records each change once and contains no secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tests that `audit verify` detects tampering with the audit log but accepts regular pruning."""
 
-from __future__ import annotations
-
 import asyncio
 import bz2
 import gzip

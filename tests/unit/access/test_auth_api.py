@@ -1,7 +1,5 @@
 """Tests that the API accepts a valid signature or token, and only for the key's own project."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The server reads a body only if the credentials are plausible, and only a few large bodies at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -3,8 +3,6 @@
 A client that exceeds a limit must not affect other clients.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that SDK signatures are accepted and modified requests are rejected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """Tests for creating, rotating and revoking keys, and for the encryption of their secrets in the database."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

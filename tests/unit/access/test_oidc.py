@@ -1,7 +1,5 @@
 """Tests for single sign-on with OpenID Connect, including the mapping of groups to roles."""
 
-from __future__ import annotations
-
 import base64
 import json
 import threading

@@ -1,7 +1,5 @@
 """Tests that route permissions match docs/security.md and that a key cannot affect other users' sessions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for the check of restore and rollback privileges, using recorded responses from real nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 A method or route that declares no permission is restricted to the owner.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 A session belongs to one key: it shows that key's name, ends with that key, and cannot be affected by other keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ A signed request with a changed, added or missing byte must get 401, never 500. 
 independently from the published specifications, so that they can reveal bugs in the production code.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

@@ -3,8 +3,6 @@
 A resource in another project must produce the same response and database queries as a nonexistent resource.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import AsyncIterator
@@ -97,10 +95,10 @@ async def test_id_from_other_project_is_treated_as_unknown(fast_home: Path) -> N
         for method, template in templates:
             responses, queries = [], []
             query = "?upgrade_type=same&cluster=any" if method == "GET" else ""
-            for cluster, task in ((unknown_cluster, unknown_task), (tenants.cluster_id, tenants.task_id)):
-                path = fill_path_template(template, tenants.me.project_id, cluster, task)
+            for cluster, task_id in ((unknown_cluster, unknown_task), (tenants.cluster_id, tenants.task_id)):
+                path = fill_path_template(template, tenants.me.project_id, cluster, task_id)
                 response, statements = await tenants.trace_request(tenants.me, method, path + query)
-                responses.append(normalize_response(response, cluster, task))
+                responses.append(normalize_response(response, cluster, task_id))
                 queries.append(statements)
             assert responses[0] == responses[1], template
             assert queries[0] == queries[1], template

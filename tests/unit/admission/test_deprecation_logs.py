@@ -1,7 +1,5 @@
 """Which deprecation logs a check reads, and what it reports about them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Tests that computations on a large cluster do not block the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

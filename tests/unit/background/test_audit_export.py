@@ -1,7 +1,5 @@
 """Tests for exporting audit records to a file, a syslog server and a URL, including after failures and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Tests for deleting old tasks after the configured retention period."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that task notifications are signed, delivered once, and retried after a failure."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Tests for the CLI's stdout, stderr and exit codes, using a simulated cluster."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """Tests for the output of `shardlift check` on an 80-column terminal."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable

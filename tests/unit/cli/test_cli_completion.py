@@ -1,7 +1,5 @@
 """Tests for shell completion of commands, options and cluster names."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests for the page list and the pages of `shardlift docs`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

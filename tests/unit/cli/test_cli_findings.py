@@ -1,7 +1,5 @@
 """Tests that the findings for a large cluster are condensed to fit on one screen."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

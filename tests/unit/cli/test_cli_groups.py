@@ -1,7 +1,5 @@
 """Tests for `upgrade` with several clusters or with --snapshot, without a server."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that help output fits in 80 columns, has valid examples, and shows no Python types."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

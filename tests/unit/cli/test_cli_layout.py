@@ -1,7 +1,5 @@
 """Tests for terminal layout: word wrapping, narrow tables, and keeping copyable commands on one line."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for referring to a task by cluster name or ID prefix, without ever selecting the wrong task."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.cli.display.task_references import shorten_task_reference

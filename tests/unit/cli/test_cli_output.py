@@ -1,7 +1,5 @@
 """Tests that untrusted values cannot control the terminal, forge output lines, or be interpreted as markup."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

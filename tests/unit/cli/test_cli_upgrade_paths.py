@@ -1,7 +1,5 @@
 """Tests for the upgrade path commands, using a simulated cluster."""
 
-from __future__ import annotations
-
 import io
 import re
 from pathlib import Path

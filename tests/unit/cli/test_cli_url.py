@@ -1,7 +1,5 @@
 """Tests for commands that use a remote server (--url) instead of the state directory."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Checks of an Elasticsearch cluster with Kibana, GeoIP databases, roles and the deprecation API."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests for identifying and storing the packages and plugins that Shardlift uploads to hosts."""
 
-from __future__ import annotations
-
 import re
 import tarfile
 import zipfile

@@ -1,7 +1,5 @@
 """Tests that the commands a new user is likely to try either work or suggest the correct command."""
 
-from __future__ import annotations
-
 import pytest
 
 

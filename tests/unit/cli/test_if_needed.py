@@ -1,7 +1,5 @@
 """Tests for `upgrade --if-needed` and `--until approval`, using simulated clusters without a server."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a cluster name resolves to its pending upgrade, even before that upgrade has a task."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.cli.display.outcome import TASK_FIELDS

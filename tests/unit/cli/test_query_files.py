@@ -1,7 +1,5 @@
 """Tests for parsing query files in every format. Each entry must be used, or skipped with the correct reason."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the line that reports a rehearsal, and for what `restart` prints before its task starts."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 

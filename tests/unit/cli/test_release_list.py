@@ -1,7 +1,5 @@
 """The CLI and the web UI offer the same releases for an existing cluster, also if it is newer than Shardlift."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a task report includes the failures and waits that a retry or resume overwrites."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import timedelta

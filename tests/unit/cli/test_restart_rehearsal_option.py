@@ -1,7 +1,5 @@
 """Tests that the CLI requests the rehearsal of a restart only from a server that knows the field."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 

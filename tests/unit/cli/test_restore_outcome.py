@@ -1,7 +1,5 @@
 """Tests that the undo command printed after a failed restore selects exactly the indices in the safety snapshot."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.cli.display.restores import print_restore_result

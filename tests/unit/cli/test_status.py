@@ -1,7 +1,5 @@
 """Tests for the output of `status`, `task show` and the task control commands."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Tests that the CLI starts the kind of upgrade that the server chooses, and still works with older servers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for `--watch` output: the live terminal view, the log written to a pipe, and the final result."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """Tests for the note about alias definitions that a comparison cannot read."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

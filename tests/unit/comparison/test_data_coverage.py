@@ -1,7 +1,5 @@
 """Tests for the amount of data that a comparison reports, its next command, and the result that checks repeat."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the comparison of two sandbox nodes' defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for detecting differences between two query responses and grouping them into findings."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 

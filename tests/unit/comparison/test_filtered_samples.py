@@ -1,7 +1,5 @@
 """Tests that a comparison notes when the account's read filters may have hidden data from its samples."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that a mistake in a query file never makes a comparison run a different request than the intended one."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

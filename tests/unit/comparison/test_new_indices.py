@@ -3,8 +3,6 @@
 The fake's responses follow those of OpenSearch 2.19.4 and 3.6.0 in tests/long/engines/test_template_comparison.py.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tests for preparing a comparison's queries (from a file, captured or generated) and selecting its indices."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 The logs in tests/data were written by real engines running `slow_logs.SEARCHES`.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

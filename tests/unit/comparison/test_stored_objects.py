@@ -3,8 +3,6 @@
 tests/long/hosts/test_comparison_gate.py runs the copied objects.
 """
 
-from __future__ import annotations
-
 from shardlift.comparison.index_selection import IndexCatalog
 from shardlift.comparison.pipelines import select_pipeline_input
 from shardlift.comparison.routing import QueryRouter

@@ -1,7 +1,5 @@
 """Tests that every part of a query file entry is used, gets a note, or makes the entry "not compared"."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that a comparison prioritizes application queries in its findings, counts and CI gate."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

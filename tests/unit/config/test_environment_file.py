@@ -1,7 +1,5 @@
 """Tests that commands run as root parse the service's environment file the same way as systemd."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.config.environment_file import parse_environment_file

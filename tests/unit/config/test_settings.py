@@ -1,7 +1,5 @@
 """Tests for loading settings: units, paths, deprecated names and misspelled names."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for state directory permissions, and for the errors reported when it is corrupt or incomplete."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """Tests that the demo's CSS API client signs its requests and follows an upgrade."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import UTC, datetime

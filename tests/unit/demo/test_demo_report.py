@@ -1,7 +1,5 @@
 """Tests that the demo's final report lists every problem."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

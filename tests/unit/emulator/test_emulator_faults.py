@@ -1,7 +1,5 @@
 """Tests that injected faults are limited in number and allowed only on simulated clusters."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

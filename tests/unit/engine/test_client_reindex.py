@@ -3,8 +3,6 @@
 Shardlift copies the documents itself if the engine cannot.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, cast
 

@@ -8,8 +8,6 @@ These tests modify the responses. test_recorded_responses.py replays responses t
 sends.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the requests that `RestEngine` sends to each version, and for observations when some requests fail."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 `long/engines/test_backups.py` runs the same cases on real nodes.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

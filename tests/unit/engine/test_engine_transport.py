@@ -1,7 +1,5 @@
 """Tests for the engine transport: node selection, retries, and the error raised if no node responds."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from dataclasses import replace

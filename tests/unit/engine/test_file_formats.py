@@ -1,7 +1,5 @@
 """Tests for reading text, secret and certificate files in the encodings and formats that common tools write."""
 
-from __future__ import annotations
-
 import base64
 import codecs
 import json

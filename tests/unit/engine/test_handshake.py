@@ -1,7 +1,5 @@
 """Tests for reading the expiry dates of server certificates."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the transport never reads from or writes to a node that belongs to a different cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Tests that a setting with the value null counts as unset. A shrink leaves its allocation filter that way."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine import authentication, parsers, readiness, snapshots

@@ -1,7 +1,5 @@
 """Tests that a change is done, refused or unknown, and that slow requests get time without flooding the master."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine import calls

@@ -1,7 +1,5 @@
 """Tests that forwarded client addresses are accepted only from trusted proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

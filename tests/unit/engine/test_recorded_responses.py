@@ -4,8 +4,6 @@ The assertions are in support/answers. Anything that the test archives cannot ru
 engine source class that writes the response. test_synthetic_responses.py covers those responses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

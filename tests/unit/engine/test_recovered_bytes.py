@@ -1,7 +1,5 @@
 """Tests that the journal counts each shard recovery's bytes once, even after a failed write or a lease takeover."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import FencedError, UsageError

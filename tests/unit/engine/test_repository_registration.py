@@ -1,7 +1,5 @@
 """Tests that re-registering a repository preserves the inline credentials that the engine omits from responses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

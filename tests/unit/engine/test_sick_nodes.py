@@ -1,7 +1,5 @@
 """Conclusions from the recorded responses of paused, masterless and locked-out nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine.logins import LoginThrottle, LoginThrottles, act_as_operator

@@ -4,8 +4,6 @@ Each test cites the engine classes that write the response. If real nodes respon
 content, the test starts from their recorded response.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine import calls, parsers, readiness, snapshots

@@ -1,7 +1,5 @@
 """Certificates with OpenSSL's trust settings, as in the CA bundles of RHEL, in real TLS handshakes."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from contextlib import suppress

@@ -5,8 +5,6 @@ requests came from an anonymous client, from the client `billing`, and with Kiba
 `old-appender` files are from a node with the log4j2.properties of 7.10.2, to which the client `shardlift` also sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

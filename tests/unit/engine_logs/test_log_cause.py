@@ -3,8 +3,6 @@
 `tests/unit/hosts/test_failed_starts.py` uses recorded output from real engines.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

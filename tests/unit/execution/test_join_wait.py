@@ -1,7 +1,5 @@
 """Tests that waiting for a node ends as soon as it joins and never polls in a busy loop."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for detecting, over SSH, whether an operator finished a node manually while Shardlift was down."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests for diagnosing why a running node has not rejoined the cluster under its name."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, cast
 

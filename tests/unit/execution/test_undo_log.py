@@ -1,7 +1,5 @@
 """Tests that Shardlift reverts each cluster setting it changed, unless another client has changed it since."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import EngineError

@@ -1,7 +1,5 @@
 """Tests that blocking writes waits for in-flight writes, which a rebuilt index would otherwise lose."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine.indices import RestIndices

@@ -3,8 +3,6 @@
 The archive is untrusted because the engine's user may have created it.
 """
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

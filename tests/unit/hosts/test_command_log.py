@@ -1,7 +1,5 @@
 """Tests for the log of commands run on hosts."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that Compose file edits change only the necessary lines and can be undone."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the check lists each configuration edit once, from the hosts' files to the stored finding."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for selecting the engine processes in a container that must be signaled directly."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.hosts.compose.shutdown import parse_shell_started_engine_pids

@@ -1,7 +1,5 @@
 """Tests for translating the settings of Shardlift-created nodes to a different release or engine."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 

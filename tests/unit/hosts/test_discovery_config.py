@@ -1,7 +1,5 @@
 """Tests for reading the settings of a unit's next start. The unit properties have the format of systemd 252."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

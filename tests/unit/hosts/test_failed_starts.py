@@ -5,8 +5,6 @@ The failures were produced in sequence, so each journal and log also contains th
 agent of 46806acb.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Tests for the checks that the drivers repeat before they resend a stop or a deletion."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tests for how Shardlift reports a full disk or a damaged record, and cleans up after an unfinished installation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that each engine version is judged with the JVM that its start script chooses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the list of required host programs matches the scripts, and that missing programs block a task."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for detecting an incomplete `docker save` archive from the helper container's listing of it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests for merging a customized `jvm.options` with the new defaults, dropping only options that Java rejects."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

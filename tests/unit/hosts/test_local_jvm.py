@@ -1,7 +1,5 @@
 """Tests for selecting the JVM for an image."""
 
-from __future__ import annotations
-
 import os
 import sys
 from dataclasses import dataclass

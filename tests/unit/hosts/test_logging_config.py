@@ -1,7 +1,5 @@
 """Tests that the merge of log4j2.properties keeps the operator's changes, and leaves no component incomplete."""
 
-from __future__ import annotations
-
 from shardlift.hosts.configuration.jvm_options import merge_defaults
 
 JSON = """\

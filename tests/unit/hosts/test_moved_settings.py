@@ -1,7 +1,5 @@
 """Tests for rewriting configuration files when a node moves to a different host."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.hosts.configuration.moved_settings import (

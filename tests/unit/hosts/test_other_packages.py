@@ -1,7 +1,5 @@
 """Tests that the SSH driver restarts a third-party package, such as Wazuh's, but never installs the vendor's."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `tests/long/hosts/test_rehearsal.py` runs real rehearsals.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

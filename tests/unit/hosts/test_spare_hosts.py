@@ -1,7 +1,5 @@
 """Tests for the checks on spare hosts, both during planning and in the task before any node stops."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import ssl

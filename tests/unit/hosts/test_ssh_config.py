@@ -1,7 +1,5 @@
 """Tests that asyncssh gets the same values from an SSH config file as OpenSSH does."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the SSH driver's handling of lost connections and failed operations, using a fake host agent."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that an upgrade changes only the settings that the target rejects in an operator's configuration file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

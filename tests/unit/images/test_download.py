@@ -1,7 +1,5 @@
 """Tests that downloads trust the same CAs as other connections and retry if the server is busy."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for parsing user-written image descriptors, and for tolerating corrupt entries in the image catalog."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the image catalog, and for downloading, verifying and unpacking image archives."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import re

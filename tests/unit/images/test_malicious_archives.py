@@ -1,7 +1,5 @@
 """Tests for rejecting malicious image archives and image descriptors."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import struct

@@ -1,7 +1,5 @@
 """Tests for background operations that continue after their request has returned."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for upgrade paths that wait for another cluster or for a snapshot. Their tasks stay RUNNING here."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Tests for traffic hooks: the HAProxy runtime API, HTTP hooks, and validation of hook settings."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -3,8 +3,6 @@
 The logs are recorded from real nodes. The other messages are from the server JAR of Elasticsearch 8.19.0.
 """
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Tests that printed commands and requests are safe to copy, even if they contain untrusted names."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that remedies carry their commands as structured data, from a rule to the API and the web UI."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

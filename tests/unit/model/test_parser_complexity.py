@@ -4,8 +4,6 @@ The tests discover the parsers in `model/values` and the request fields in the O
 function calls. test_regex_complexity.py counts the steps inside regular expressions.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json
@@ -90,7 +88,7 @@ def discover_parsers() -> dict[str, Callable[..., object]]:
 def test_parser_handles_long_input_in_linear_time(name: str) -> None:
     parser = discover_parsers()[name]
     needed = [param for param in inspect.signature(parser).parameters.values() if param.default is param.empty]
-    others = [[NEW] * 20 if "Sequence" in param.annotation else "a" for param in needed[1:]]
+    others = [[NEW] * 20 if "Sequence" in str(param.annotation) else "a" for param in needed[1:]]
     with suppress(InvalidValueError):
         parse_time_zone("nowhere")  # warm up: the time zone names are loaded once per process
     for text in (

@@ -1,7 +1,5 @@
 """Tests for the drop-in that repeats the edits of a unit. `long/hosts/test_outside_files.py` runs it with systemd."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model.unit_edits import find_unit_edits, is_in_drop_ins

@@ -1,7 +1,5 @@
 """Tests of the version that a snapshot needs, for the cases that simulated tasks do not reach."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Tests for parsing URLs, socket addresses and certificate fingerprints from user input."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for parsing numbers, percentages, sizes and durations from user input."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for parsing release names from user input, and for the suggestions for unknown releases."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

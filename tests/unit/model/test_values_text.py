@@ -1,7 +1,5 @@
 """Tests for parsing lists, choices and paths from user input."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

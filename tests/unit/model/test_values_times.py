@@ -1,7 +1,5 @@
 """Tests for parsing the days, times and time zones of maintenance windows from user input."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """Tests that the allocation deciders allow and reject the same shard moves as the engine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

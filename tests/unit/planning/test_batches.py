@@ -1,7 +1,5 @@
 """Property test that generated node batches pass the safety rules for any cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

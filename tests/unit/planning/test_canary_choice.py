@@ -1,7 +1,5 @@
 """Tests that the canary is the node whose exclusion leaves the most shard copies."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import ClusterSettings

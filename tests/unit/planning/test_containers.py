@@ -1,7 +1,5 @@
 """Tests for nodes in containers and on the local machine. No Docker engine is required."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the comparison of a created index with its request. The twin test uses real templates."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

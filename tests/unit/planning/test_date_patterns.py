@@ -1,7 +1,5 @@
 """Tests for rebuilding definitions from Elasticsearch 6. long/engines/test_rebuilt_dates.py uses real nodes."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for planning a full-cluster restart: rules, plan, time estimate and check output."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from dataclasses import replace

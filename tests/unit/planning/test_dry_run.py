@@ -3,8 +3,6 @@
 The dry run must predict only valid moves, account for every shard copy, and give a working remedy for each obstacle.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

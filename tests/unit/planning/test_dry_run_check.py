@@ -1,7 +1,5 @@
 """Tests that `shardlift check` forecasts each node's evacuation and verifies the forecast with the engine."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the dry run stays complete and valid on large clusters."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import Strategy

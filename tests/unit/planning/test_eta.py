@@ -3,8 +3,6 @@
 The ETA must never increase as time passes, and must be exact if all nodes take equally long.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

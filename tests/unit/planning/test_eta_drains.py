@@ -3,8 +3,6 @@
 For later nodes, both figures come from the plan.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the ETA of the final rebalancing, for which earlier nodes provide no measurement."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import ClusterSettings, FinalBalancing, OutgoingCopies, Task

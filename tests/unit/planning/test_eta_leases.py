@@ -1,7 +1,5 @@
 """Tests for the ETA of retention lease waits in the "Allocation hold" sub-step."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import RetentionLease, Task

@@ -1,7 +1,5 @@
 """Tests for waiting until the cluster is stable after the last node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Tests for which findings `--ignore-rule` turns into warnings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a target which no upgrade path reaches gets one finding, and no advice to delete data."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, PlannedHop, Version

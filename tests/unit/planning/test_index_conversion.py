@@ -1,7 +1,5 @@
 """Tests for the definition and the roles of a rebuilt index. long/hosts/test_legacy_elasticsearch.py has real ones."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the snapshot coverage that a check reports."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

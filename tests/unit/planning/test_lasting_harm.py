@@ -1,7 +1,5 @@
 """Tests that evidence of lasting harm blocks, can be ignored, and never prevents a repair."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Tests that several masters can stop together only if the remaining nodes can elect a master."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests that a check does not report the initializing shards of a new index as a problem."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

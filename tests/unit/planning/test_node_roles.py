@@ -1,7 +1,5 @@
 """Tests that every role stays available, and that the check reports a role that only one node has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for selecting nodes by name, position or pattern, and for suggestions when nothing matches."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

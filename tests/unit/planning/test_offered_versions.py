@@ -1,7 +1,5 @@
 """Tests that a remedy suggests only versions that the hosts offer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.planning.rules.hosts import hosts_ready

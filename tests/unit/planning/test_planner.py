@@ -1,7 +1,5 @@
 """Tests that the plan contains every node exactly once, in a safe order, for any generated cluster."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import replace
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Tests for the printed canary rejection commands, run in a mount namespace with stubs for systemd and apt."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from dataclasses import dataclass, replace

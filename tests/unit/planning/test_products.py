@@ -3,8 +3,6 @@
 Commands printed for them must not refer to the engine vendor's package or systemd unit.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

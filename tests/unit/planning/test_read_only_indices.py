@@ -1,7 +1,5 @@
 """Tests that a check names every index that the upgrade makes read-only."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

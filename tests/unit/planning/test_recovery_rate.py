@@ -1,7 +1,5 @@
 """Tests that the recovery rate limit stays within bounds and never increases while the load is unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests for planning index rebuilds: selection, order, new index definitions and unsupported cases."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, IndexBody, ObservedIndex, ReindexPlan, Version

@@ -1,7 +1,5 @@
 """Tests for the conditions that prevent a canary rejection, and for the manual rejection instructions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

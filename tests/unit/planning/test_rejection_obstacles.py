@@ -1,7 +1,5 @@
 """Tests that a canary cannot be rejected while its disk may have data that the cluster needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

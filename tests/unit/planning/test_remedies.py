@@ -1,7 +1,5 @@
 """Tests that remedies match the task type and warn before any destructive action."""
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Printed `shardlift` commands must also use only options that exist.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -3,8 +3,6 @@
 No build of the ISM plugin is available, so `FakeIsm` is modeled on its source code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

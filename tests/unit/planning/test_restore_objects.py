@@ -3,8 +3,6 @@
 See long/engines/test_application_restores.py for tests against real engines.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine.cluster_objects import parse_cluster_objects

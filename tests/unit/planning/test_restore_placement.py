@@ -1,7 +1,5 @@
 """Which allocation filters a restore drops, and how many replicas it expects to stay unassigned."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

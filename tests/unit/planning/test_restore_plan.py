@@ -1,7 +1,5 @@
 """Tests for restore planning: index selection, renaming and rejected requests."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from itertools import product

@@ -1,7 +1,5 @@
 """The ways back of an upgrade follow what the repository holds now."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

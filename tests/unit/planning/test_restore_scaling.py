@@ -3,8 +3,6 @@
 A restore is planned in the event loop while the cluster lease is held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 `tests/flows/execution/test_retention_leases.py` tests the wait for retention leases.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests that every declared rule is registered."""
 
-from __future__ import annotations
-
 import pkgutil
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Tests that each rule passes on a healthy cluster and reports a complete finding on an unhealthy one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tests for findings about the authentication methods in the security configuration or realm settings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

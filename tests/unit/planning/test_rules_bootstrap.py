@@ -1,7 +1,5 @@
 """Tests that advice to remove the initial master nodes never leaves a node without a discovery setting."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 A default installation must not cause false positives.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the rule about changed defaults."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that a node stops only if its discovery settings let it start again and rejoin."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

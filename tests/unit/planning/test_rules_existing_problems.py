@@ -1,7 +1,5 @@
 """Tests for preexisting cluster problems that can break an upgrade or an application's next startup."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the warnings about the operator's files in the engine's home directory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for checks on hosts whose installed version differs from the running version."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 A restart is blocked only if the failure is certain.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the warnings about a package's files outside the engine's home directory."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import replace
 

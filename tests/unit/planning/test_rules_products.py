@@ -1,7 +1,5 @@
 """Tests for the Wazuh and Graylog compatibility warnings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

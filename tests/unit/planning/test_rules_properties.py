@@ -1,7 +1,5 @@
 """Property tests for invariants that the rules must satisfy on any cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the findings and remedies of the rules that check compatibility with the target release."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

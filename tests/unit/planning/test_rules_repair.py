@@ -1,7 +1,5 @@
 """Tests that a missing node is repaired first and that no healthy node stops while one is missing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

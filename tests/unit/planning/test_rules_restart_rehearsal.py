@@ -1,7 +1,5 @@
 """Tests for the rehearsal of a restart, and for when its failure blocks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

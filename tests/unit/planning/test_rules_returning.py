@@ -1,7 +1,5 @@
 """Tests that `copies_can_return` blocks a node stop only if a replica could not be allocated afterward."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the check of templates. long/engines/test_template_corrections.py runs the same cases on real nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

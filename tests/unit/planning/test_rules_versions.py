@@ -1,7 +1,5 @@
 """Tests for supported upgrade hops and index compatibility between versions."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, Version

@@ -1,7 +1,5 @@
 """Tests for the zone migration rules: forced zones, disk space, and enabling awareness afterward."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 The tests cover every small cluster and every set of nodes that can be stopped.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import chain, combinations, combinations_with_replacement, product

@@ -3,8 +3,6 @@
 The failure reasons are shortened messages from real nodes.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.planning.restore.safety_snapshot import is_shard_unreadable

@@ -1,7 +1,5 @@
 """Tests for the decision on an index that may be the write index of a series. The twin test uses real nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import IndexBody

@@ -1,7 +1,5 @@
 """Tests that shell commands in error messages run unmodified and fix the error."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

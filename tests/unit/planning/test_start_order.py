@@ -1,7 +1,5 @@
 """Tests of the start order that a full-cluster restart plans and prints."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import partial

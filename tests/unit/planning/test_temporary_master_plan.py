@@ -1,7 +1,5 @@
 """Tests that the plan adds a temporary master while dedicated masters change zones, if the engine allows it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the order and the capacity rules on clusters in which not every node can hold every shard."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

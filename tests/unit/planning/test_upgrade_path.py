@@ -1,7 +1,5 @@
 """Tests that the planner finds the shortest upgrade path between two releases."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path

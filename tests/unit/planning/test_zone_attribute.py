@@ -1,7 +1,5 @@
 """Tests for detecting which node attribute holds the zone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 A migration updates the forced zones, and enables zone awareness if it spreads the nodes across zones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

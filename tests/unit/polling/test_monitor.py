@@ -1,7 +1,5 @@
 """Tests for the cluster monitor: latency from counters that reset on node restart, and a task's time series."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for how long a process waits for an unreachable cluster, given that its own network may be at fault."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path

@@ -3,8 +3,6 @@
 `tools/describe_program.py COMMIT` records them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
@@ -44,6 +42,7 @@ BREAKS = {
 }
 # The permitted breaks that change no name, each with the tests of its new behavior.
 CHANGED_BEHAVIOR = {
+    "Python 3.15 is required": "tests/real/test_wheel.py",
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",

@@ -1,7 +1,5 @@
 """Tests that the manual matches the code."""
 
-from __future__ import annotations
-
 import fnmatch
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests of the source layout: package subjects, unique class names, and the location of shared test code."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

@@ -3,8 +3,6 @@
 Python holds the GIL while it matches, so one slow pattern stalls the whole server and lets its leases expire.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Tests that errors returned by the API list the commands in their remedy as structured data."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 long/trials/test_weakened_guards.py injects the bugs.
 """
 
-from __future__ import annotations
-
 import ast
 from functools import cache
 

@@ -3,8 +3,6 @@
 If you add a field, update the snapshot. If you rename or remove one, the data of earlier releases must still load.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields, is_dataclass
 from pathlib import Path

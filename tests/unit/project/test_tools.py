@@ -1,7 +1,5 @@
 """Tests that the `make check` tools report forbidden text and files."""
 
-from __future__ import annotations
-
 from tests.support.tool_loader import load_tool
 
 

@@ -1,7 +1,5 @@
 """Tests that a rebuild never fills a disk. long/engines/test_rebuild_faults.py uses a real flood stage."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import RefusedError, ShardliftError

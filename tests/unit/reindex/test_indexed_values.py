@@ -3,8 +3,6 @@
 long/engines/test_rebuilt_dates.py uses real nodes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

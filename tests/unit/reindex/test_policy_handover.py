@@ -1,7 +1,5 @@
 """Tests that ILM treats the copy of an index as it would have treated the original."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Tests that every attempt to delete an original checks its copy again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 tests/real/test_filtered_accounts.py uses the real security plugin.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for rebuilding indices on a simulated cluster, without data loss after a crash at any point."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

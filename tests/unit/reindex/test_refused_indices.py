@@ -1,7 +1,5 @@
 """Tests that a rebuild refuses an index whose copy would be rewritten, taken over by a policy, or unprotected."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import EngineError, ShardliftError

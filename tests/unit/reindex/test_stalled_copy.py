@@ -1,7 +1,5 @@
 """Tests that a rebuild does not wait forever for a reindex task that hangs."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests that a rebuild loses no documents if its swap is applied late, or if the write block is lifted before it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the requirements of a system index rebuild, including the settings that the REST API hides."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

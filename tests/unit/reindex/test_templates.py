@@ -1,7 +1,5 @@
 """Tests that an index template does not change the copy of an index."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import RefusedError

@@ -1,7 +1,5 @@
 """Tests for what remains if someone else deletes or damages one of the two indices during a rebuild."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import RefusedError, ShardliftError

@@ -1,7 +1,5 @@
 """Tests that compare the review of changed defaults with the defaults of real nodes."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for limiting a sandbox's searchable snapshot cache, and for nodes that do not report their settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.engine.readiness import HOSTS, fetch_readiness

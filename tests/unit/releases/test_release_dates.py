@@ -1,7 +1,5 @@
 """The release list, the order of releases, and the tool that updates the list."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from dataclasses import replace

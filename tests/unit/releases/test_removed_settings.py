@@ -1,7 +1,5 @@
 """Tests that the list of removed settings matches the real engines, and that translation and checks follow it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for restores of indices with allocation filters, and of mounted indices, on a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 test_css_restores.py covers the APIs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tests that a restore replaces nothing if its safety snapshot lacks a shard that may be intact."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

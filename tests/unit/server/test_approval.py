@@ -3,8 +3,6 @@
 Without a snapshot, starting the upgrade returns a warning and the web UI asks for confirmation.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for the size-limited LRU cache."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import pytest

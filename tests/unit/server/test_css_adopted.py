@@ -1,7 +1,5 @@
 """Tests for adopted clusters in the CSS API."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the CSS upgrade endpoints, using the real service and simulated clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any
@@ -279,7 +277,7 @@ async def test_unsupported_endpoint_is_distinct_from_missing_cluster(world: ApiP
         assert path in assert_error(await world.call("GET", path), 400, "APIGW.0101")["error_msg"]
     response = await world.call("DELETE", world.get_cluster_path())
     assert assert_error(response, 405, "APIGW.0101")["error_msg"] == wording
-    assert response.headers["allow"] == "GET"
+    assert response.headers["allow"] == "GET, HEAD"
     for path in ("/nowhere", "/%00", "/docs/assets/no"):
         assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
 

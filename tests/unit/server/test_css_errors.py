@@ -1,7 +1,5 @@
 """Tests for mapping errors to CSS error codes and HTTP responses."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.errors import (

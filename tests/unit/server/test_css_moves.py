@@ -1,7 +1,5 @@
 """Tests for zone migrations, replacements and restarts in the CSS API, including errors and repeated requests."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

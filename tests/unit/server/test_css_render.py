@@ -1,7 +1,5 @@
 """Field-by-field tests of how tasks and clusters are serialized in CSS API responses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for snapshot restores through both APIs and the web UI: target clusters, errors and audit records."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for snapshots in the CSS and native APIs, including errors and the automatic snapshot policy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the CSS restrictions that the strict emulator enforces without a running task."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

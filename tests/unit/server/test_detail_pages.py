@@ -1,7 +1,5 @@
 """Tests that cached UpgradeDetail responses match the database and are served only to their own project."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Tests that every polling query uses an index, so that it stays fast with many tasks."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the HTTP server's header size limits."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from urllib.parse import urlsplit
@@ -36,7 +34,7 @@ def send_raw_request(url: str, sent: bytes) -> bytes:
         try:
             connection.sendall(sent)
             return b"".join(iter(lambda: connection.recv(65536), b""))
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             return b"HTTP/1.1 400 reset"  # the server closed the connection early
 
 

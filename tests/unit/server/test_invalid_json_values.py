@@ -3,8 +3,6 @@
 Each one must get a 400 response that identifies the field.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

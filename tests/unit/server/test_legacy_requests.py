@@ -3,8 +3,6 @@
 The emulator still rejects the requests that CSS rejects.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

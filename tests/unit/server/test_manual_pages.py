@@ -1,7 +1,5 @@
 """Tests for the manual pages in the web UI."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the Prometheus metrics. See tests/real/test_alerts.py for tests that trigger each alert rule."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

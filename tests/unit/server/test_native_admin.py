@@ -1,7 +1,5 @@
 """Tests for the native API endpoints that manage projects, keys, images and clusters, and their permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

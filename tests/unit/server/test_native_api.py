@@ -1,7 +1,5 @@
 """Tests for clusters and tasks in the native API, using the real service and simulated clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that the API documentation page works offline and describes every parameter and field."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

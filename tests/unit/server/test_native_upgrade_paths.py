@@ -1,7 +1,5 @@
 """Tests for upgrade paths in the native API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

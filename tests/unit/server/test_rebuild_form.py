@@ -1,7 +1,5 @@
 """Test for the system indices checkbox on the web UI's rebuild page."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.api.api_project import NEW, ApiProject, add_cluster

@@ -1,7 +1,5 @@
 """Tests for how a canary rejection appears in the native API, the web UI and the CSS API."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a zone change moves only the nodes of its source zones, and that its plan names both zones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

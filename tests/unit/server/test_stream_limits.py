@@ -1,7 +1,5 @@
 """Tests for event streams and long polls: their shared limit, their query cost, and key revocation."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Static checks of the web UI's templates, which also cover branches that no other test renders."""
 
-from __future__ import annotations
-
 import pytest
 from jinja2 import nodes
 

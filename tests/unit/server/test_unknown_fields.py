@@ -1,7 +1,5 @@
 """Tests that native requests reject what they would ignore, and that CSS requests do not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

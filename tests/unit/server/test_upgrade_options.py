@@ -3,8 +3,6 @@
 Each option must reach the rules or the stored job, or else be rejected or reported as ignored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator, Mapping

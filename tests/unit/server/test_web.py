@@ -1,7 +1,5 @@
 """Tests for the web UI: sign-in, access control, allowed hosts, forms and error pages."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections import defaultdict
@@ -54,6 +52,13 @@ async def test_sign_in_link_is_single_use_and_sets_restricted_cookie(world: ApiP
         await client.post("/sign-out", data={"csrf": extract_csrf_token(page)})
         assert (await client.get("/")).status_code == 303
         assert "event: signed-out" in (await client.get("/live/overview")).text
+
+
+async def test_head_request_does_not_use_up_sign_in_link(world: ApiProject) -> None:
+    link = await world.service.sessions.create_link(SessionUser("ann", Role.OPERATOR, world.credentials.project_id))
+    async with create_anonymous_client(world) as scanner, create_anonymous_client(world) as client:
+        assert "set-cookie" not in (await scanner.head(f"/enter/{link}")).headers
+        assert "set-cookie" in (await client.get(f"/enter/{link}")).headers
 
 
 async def test_token_session_ends_when_key_is_revoked(world: ApiProject, wording) -> None:

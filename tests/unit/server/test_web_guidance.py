@@ -1,7 +1,5 @@
 """Tests for guidance in the web UI: suggested next steps, attribution of actions, and progress indicators."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import re

@@ -1,7 +1,5 @@
 """Tests for web UI text and charts in states that are slow to reproduce in a browser test."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import timedelta

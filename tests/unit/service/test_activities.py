@@ -1,7 +1,5 @@
 """Tests for showing the progress on each host during a long-running request."""
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for `cluster adopt` and `cluster forget`, using fake nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

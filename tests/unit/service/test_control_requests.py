@@ -1,7 +1,5 @@
 """Tests for setting and changing a task's policy from the CLI."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.slow

@@ -1,7 +1,5 @@
 """Tests for group upgrades in the web UI and the native API. No task runner is active unless a test starts one."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests for parsing and evaluating maintenance windows and gates."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

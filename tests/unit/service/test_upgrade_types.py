@@ -1,7 +1,5 @@
 """Tests that the images listed for each upgrade type are exactly those that an upgrade accepts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

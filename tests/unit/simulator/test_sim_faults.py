@@ -1,7 +1,5 @@
 """Tests for overlapping injected faults in simulated clusters."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests that simulated lifecycle policies move, shrink and merge indices in the steps of ILM and ISM."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import EngineKind, Version

@@ -1,7 +1,5 @@
 """Tests that the shard copies of a restarted simulated node recover as fast as those of a real node."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import Health, Version

@@ -1,7 +1,5 @@
 """Tests that a simulated cluster behaves like a real one during a full-cluster restart and a rollback."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

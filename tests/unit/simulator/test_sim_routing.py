@@ -1,7 +1,5 @@
 """Tests that the simulator's lookup tables always match a full scan of the shard copies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Tests that simulated nodes use no CPU time while they wait for a master."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.simulator.builder import build_world

@@ -1,7 +1,5 @@
 """Tests that the simulator matches real clusters in shard allocation, recovery, elections and data loss."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

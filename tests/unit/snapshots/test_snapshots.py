@@ -1,7 +1,5 @@
 """Tests for taking snapshots, including the schedule and expiry of automatic snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

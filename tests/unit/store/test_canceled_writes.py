@@ -1,7 +1,5 @@
 """Tests that an asyncio task canceled during a database write does not block other writers."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

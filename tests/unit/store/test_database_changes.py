@@ -1,7 +1,5 @@
 """Tests for concurrent clients that wait for database changes."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from pathlib import Path

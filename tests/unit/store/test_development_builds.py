@@ -1,7 +1,5 @@
 """Tests that a migration refers to the steps for development builds once, and only if such a build wrote the data."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for storing the task journal, operator requests and upgrade paths on each database, without an upgrade."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from datetime import timedelta
 

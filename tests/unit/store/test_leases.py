@@ -1,7 +1,5 @@
 """Tests that at most one process holds a cluster lease, and that a process without it cannot make changes."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

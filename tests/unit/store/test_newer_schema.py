@@ -1,7 +1,5 @@
 """Tests that a running process keeps working after a newer release adds columns to the database."""
 
-from __future__ import annotations
-
 import pytest
 from sqlalchemy import text
 

@@ -1,7 +1,5 @@
 """Tests that an older database is migrated only if no other process uses it, and that a backup copy is kept."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import shlex

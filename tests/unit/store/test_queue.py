@@ -1,7 +1,5 @@
 """Tests for the per-project task queue, and for loading tasks from an older database."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Tests for the database schema, the stores, and change notifications."""
 
-from __future__ import annotations
-
 import asyncio
 import stat
 from dataclasses import replace

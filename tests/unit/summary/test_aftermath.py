@@ -1,7 +1,5 @@
 """The summary of a whole upgrade covers all of its hops."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for statements that a view must not make about a healthy task. `trials.summaries` checks them by machine."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

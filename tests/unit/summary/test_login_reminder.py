@@ -1,7 +1,5 @@
 """Tests that the summary lists the untested authentication methods before each irreversible decision."""
 
-from __future__ import annotations
-
 import pytest
 
 from shardlift.model import Readiness

@@ -1,7 +1,5 @@
 """Tests that the API, CLI and web UI share one cluster summary, which does not depend on message wording."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import chain
 

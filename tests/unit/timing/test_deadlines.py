@@ -1,7 +1,5 @@
 """Tests that a timeout requires a poll that started after the deadline, and excludes time spent suspended."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

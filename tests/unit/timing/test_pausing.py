@@ -1,7 +1,5 @@
 """Tests that no asyncio task behind a gate runs while the gate is closed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

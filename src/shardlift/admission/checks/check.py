@@ -1,7 +1,5 @@
 """The pre-task check: observe the cluster, evaluate the rules, and dry-run the plan and its first shard moves."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
@@ -225,8 +223,9 @@ async def build_rule_input(
 ) -> RuleInput:
     """Build the input for the rules. `hosts` is None for a cluster that is only known by its URL."""
     options = extract_options(intent, RuleOptions)
+    options["backup_check"] = intent.backup_check and not intent.snapshot_first
     return RuleInput(
-        **options | {"backup_check": intent.backup_check and not intent.snapshot_first},
+        **options,
         observation=observation,
         cluster=cluster,
         image=image,

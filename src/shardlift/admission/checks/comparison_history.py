@@ -1,7 +1,5 @@
 """The findings that repeat a cluster's failed comparisons, for the rule `comparison_passed`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.comparison import verdict

@@ -1,7 +1,5 @@
 """Prediction of the configuration edits for all hops of an upgrade path."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

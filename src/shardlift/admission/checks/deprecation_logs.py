@@ -1,7 +1,5 @@
 """Collection of the nodes' deprecation logs for a check."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.errors import DriverError

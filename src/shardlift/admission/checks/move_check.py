@@ -1,7 +1,5 @@
 """Checks of the destination hosts for node moves."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

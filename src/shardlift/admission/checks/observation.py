@@ -1,7 +1,5 @@
 """Cluster observation for a check, repeated if the first result shows a transient state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

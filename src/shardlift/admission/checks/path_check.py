@@ -1,7 +1,5 @@
 """Finds the hops of an upgrade, and checks each later hop as if the earlier ones were done."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Report types for pre-task checks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from shardlift.model import Finding, Forecast, Plan, PlannedHop, Rebuild, Severity, Strategy, TaskKind

@@ -1,7 +1,5 @@
 """Duration estimates based on a cluster's previous tasks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import Cluster, Task, TaskStatus

@@ -1,19 +1,14 @@
 """Offloading of slow computations for large clusters, so that they do not block the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 from shardlift.model import Observation
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _LARGE = 5_000  # shard copies; below this, planning takes at most 0.1 s
 
 
-async def run_in_thread_if_large(
+async def run_in_thread_if_large[**P, T](
     observation: Observation, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs
 ) -> T:
     """Run `work` in a thread if the cluster is large, so that lease renewals and requests are not blocked."""

@@ -1,7 +1,5 @@
 """Commands to adopt, inspect and forget existing clusters."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated

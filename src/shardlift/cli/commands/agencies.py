@@ -1,7 +1,5 @@
 """The `shardlift agency` commands."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

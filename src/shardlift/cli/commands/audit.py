@@ -1,7 +1,5 @@
 """The `shardlift audit` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -17,6 +15,7 @@ from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
 from shardlift.model.audit import CLUSTER_NAMING_ACTIONS
+lazy from shardlift.store.audit_chain import verify_lines
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -79,8 +78,6 @@ def verify(
 ) -> None:
     """Check whether audit records were modified, removed or inserted. Checks the database by default."""
     if files:
-        from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
-
         result = cast("api.VerifiedDocument", asdict(verify_lines(_read_lines(files))))
         if not result["records"] and not result["problem"]:
             raise UsageError(

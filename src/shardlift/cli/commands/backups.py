@@ -1,7 +1,5 @@
 """Commands to back up and restore the state directory, and to migrate between SQLite and PostgreSQL."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from enum import StrEnum
@@ -15,6 +13,9 @@ from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner
 from shardlift.errors import UsageError
 from shardlift.messages.quoting import command
+lazy from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
+lazy from shardlift.config.settings import load_settings
+lazy from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite, create_backup, restore_backup
 
 home = typer.Typer(no_args_is_help=True)
 
@@ -35,9 +36,6 @@ def copy(
     as_json: AsJson = False,
 ) -> None:
     """Move the database to PostgreSQL or back to SQLite, and verify every row. Stop all servers first."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite  # noqa: PLC0415 - slow to import
-
     reject_url_option(context)
     _log_to_stderr()
     settings = load_settings()
@@ -60,9 +58,6 @@ def backup(
     as_json: AsJson = False,
 ) -> None:
     """Back up the database, the master key and the profile to one file. A server may be running."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.service.home.backups import create_backup  # noqa: PLC0415 - slow to import
-
     reject_url_option(context)
     _log_to_stderr()
     settings = load_settings()
@@ -87,9 +82,6 @@ def restore(
     as_json: AsJson = False,
 ) -> None:
     """Restore a backup into an empty state directory. Running tasks are paused until you resume or abort them."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.service.home.backups import restore_backup  # noqa: PLC0415 - slow to import
-
     reject_url_option(context)
     _log_to_stderr()
     settings = load_settings()
@@ -112,8 +104,6 @@ def restore(
 
 def _log_to_stderr() -> None:
     """Keep the warnings of a schema migration out of the JSON output."""
-    from shardlift.cli.logging_setup import configure_cli_logs, configure_logs  # noqa: PLC0415 - slow to import
-
     configure_logs()
     configure_cli_logs()
 

@@ -1,10 +1,10 @@
 """The HTML report of an upgrade check, for a URL or a registered cluster."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+lazy from jinja2 import Environment, PackageLoader, StrictUndefined
 
 import shardlift
 from shardlift.cli.commands.reports import describe_policy_for_report, save_report
@@ -83,8 +83,6 @@ def group_findings(report: Document) -> dict[str, list[Document]]:
 
 def write_report(report: Document, file: Path) -> None:
     """Write a self-contained HTML report, suitable for a change request. Raises UsageError on failure."""
-    from jinja2 import Environment, PackageLoader, StrictUndefined  # noqa: PLC0415 - slow to import, and rarely needed
-
     pages = Environment(
         loader=PackageLoader("shardlift.cli"), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
         finalize=to_printable,

@@ -1,7 +1,5 @@
 """The `shardlift cluster` commands, including the creation of local and simulated clusters."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import suppress
@@ -29,6 +27,7 @@ from shardlift.messages.quoting import command, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import parse_comma_list
+lazy from shardlift.engine.roles import build_role, get_comparison_role, get_recovery_role, get_restore_role
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -121,8 +120,6 @@ def role(
     as_json: AsJson = False,
 ) -> None:
     """Print the minimal role that `shardlift check URL` needs on a secured cluster, ready to paste."""
-    from shardlift.engine.roles import build_role, get_comparison_role, get_recovery_role, get_restore_role  # noqa: PLC0415 - slow
-
     definition = build_role(engine, upgrades=upgrade)
     if as_json:
         print_json(build_role(engine, upgrades=upgrade, samples=compare))

@@ -1,7 +1,5 @@
 """The `shardlift compare` command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -22,6 +20,8 @@ from shardlift.messages.formatting import format_names
 from shardlift.model.job import JobKind
 from shardlift.model.values import parse_comma_list
 from shardlift.model.values.numbers import parse_duration
+lazy from shardlift.cli.options.query_file import read_query_file
+lazy from shardlift.comparison.gate import parse_selectors
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -111,8 +111,6 @@ def compare(
 
 def _read_queries(file: Path) -> Document:
     """Return the request fields for a query file, with its path if a later command can read it again."""
-    from shardlift.cli.options.query_file import read_query_file  # noqa: PLC0415 - slow to import
-
     fields = read_query_file(file)
     path = str(file.absolute())
     if file.is_file() and path.isprintable() and not path.startswith(("/dev/stdin", "/dev/fd/", "/proc/")):
@@ -121,8 +119,6 @@ def _read_queries(file: Path) -> Document:
 
 
 def _parse_fail_on(values: list[str]) -> tuple[str, ...]:
-    from shardlift.comparison.gate import parse_selectors  # noqa: PLC0415 - slow to import
-
     return parse_selectors(parse_comma_list(values) or ("",), "--fail-on")
 
 

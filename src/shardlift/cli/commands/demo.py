@@ -1,7 +1,5 @@
 """The `shardlift demo` command."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer
@@ -10,6 +8,8 @@ from shardlift.cli.connection.session import reject_url_option
 from shardlift.cli.display.output import AsJson, print_notice
 from shardlift.model import Strategy
 from shardlift.model.values.releases import normalize_release
+lazy from shardlift.cli.logging_setup import configure_logs
+lazy from shardlift.demo.runner import DemoOptions, run_demo
 
 
 def demo(
@@ -28,9 +28,6 @@ def demo(
     as_json: AsJson = False,
 ) -> None:
     """Start a real cluster, upgrade it under load, verify that no data was lost, and clean up."""
-    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - as above
-    from shardlift.demo.runner import DemoOptions, run_demo  # noqa: PLC0415 - slow to import
-
     reject_url_option(context)
     configure_logs()
     source, target = normalize_release(source), normalize_release(target)

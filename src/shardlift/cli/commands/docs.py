@@ -3,8 +3,6 @@
 Messages that refer to a manual page suggest this command.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

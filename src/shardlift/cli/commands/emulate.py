@@ -1,7 +1,5 @@
 """The `shardlift emulate` command, which serves a simulated cluster for testing automation."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import nullcontext
@@ -18,6 +16,13 @@ from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, par
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.values import parse_comma_list
 from shardlift.model.values.releases import normalize_release
+lazy from shardlift.background.loops import run_all_loops
+lazy from shardlift.cli.logging_setup import configure_logs
+lazy from shardlift.config.settings import load_settings
+lazy from shardlift.emulator import server
+lazy from shardlift.emulator.state_dirs import create_temp_state_dir
+lazy from shardlift.model.requests import NodeGroup
+lazy from shardlift.server.serve import run
 
 if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
@@ -51,14 +56,6 @@ def emulate(
     as_json: AsJson = False,
 ) -> None:
     """Serve the CSS API with a simulated cluster until Ctrl-C, and print the client settings."""
-    from shardlift.background.loops import run_all_loops  # noqa: PLC0415 - slow to import
-    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - slow to import
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.emulator import server  # noqa: PLC0415 - slow to import
-    from shardlift.emulator.state_dirs import create_temp_state_dir  # noqa: PLC0415 - slow to import
-    from shardlift.model.requests import NodeGroup  # noqa: PLC0415 - slow to import
-    from shardlift.server.serve import run  # noqa: PLC0415 - slow to import
-
     reject_url_option(context)
     configure_logs()
     source = context.get_parameter_source("nodes")

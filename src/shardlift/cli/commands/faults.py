@@ -1,7 +1,5 @@
 """The `shardlift fault` commands, which inject faults into simulated clusters."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Annotated
 
@@ -106,7 +104,7 @@ def clear(
 def _parse_json_or_text(text: str) -> object:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

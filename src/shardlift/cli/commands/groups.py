@@ -1,7 +1,5 @@
 """The steps of `shardlift upgrade` for several clusters, which become an upgrade group on the server."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any

@@ -1,7 +1,5 @@
 """The `shardlift cluster hook` command, which configures how a node leaves the load balancer before it stops."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """The `shardlift host` commands, which print the host setup files and manage spare hosts."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 It skips clusters that already run the target version, and attaches to upgrades that are already in progress.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING

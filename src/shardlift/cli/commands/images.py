@@ -1,7 +1,5 @@
 """The `shardlift image` commands, which list, add and download engine releases."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """The `shardlift key` and `shardlift masterkey` commands."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated

@@ -1,7 +1,5 @@
 """The `shardlift migrate`, `shardlift replace` and `shardlift restart` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn

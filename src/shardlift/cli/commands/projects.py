@@ -1,7 +1,5 @@
 """The `shardlift project` and `shardlift credentials` commands."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The `shardlift task report` command, and helpers shared by task reports and check reports."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from shardlift.cli.connection.client import Document, NativeApiClient

@@ -1,7 +1,5 @@
 """The steps of `shardlift restart` before its task runs: preview, hold and start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
@@ -34,7 +32,7 @@ def preview_restart_and_hold(session: Session, ref: str, body: Mapping[str, obje
             return
         if body.get("rehearse"):
             report = check(body=body)
-    except (RefusedError, BusyError):  # the request to start reports the same
+    except RefusedError, BusyError:  # the request to start reports the same
         return
     if report["plan"] is None:
         render_check_report(report, client.get("clusters", ref, states=False)["name"], is_upgrade=False).print()

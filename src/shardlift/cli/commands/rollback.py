@@ -1,7 +1,5 @@
 """Prompts and output of `shardlift task rollback` and `shardlift task finalize`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.session import Session

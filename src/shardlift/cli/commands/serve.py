@@ -1,7 +1,5 @@
 """The `shardlift serve` command, which runs the API and the task runner in one process, and `shardlift worker`."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,6 +7,11 @@ import typer
 
 from shardlift.cli.connection.session import reject_url_option
 from shardlift.cli.display.output import AsJson, print_json, print_notice
+lazy from shardlift.cli.logging_setup import configure_logs
+lazy from shardlift.config.settings import load_settings
+lazy from shardlift.emulator.faults import create_app_with_faults
+lazy from shardlift.server.serve import run
+lazy from shardlift.server.worker import run_worker
 
 if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
@@ -29,11 +32,6 @@ def serve(
     as_json: AsJson = False,
 ) -> None:
     """Serve the API and the web UI, and run tasks until Ctrl-C. The first start creates a project with a key."""
-    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - as above
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.emulator.faults import create_app_with_faults  # noqa: PLC0415 - slow to import
-    from shardlift.server.serve import run  # noqa: PLC0415 - as above
-
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     options = {"host": host, "port": port, "tls_cert_file": tls_cert, "tls_key_file": tls_key}
@@ -53,10 +51,6 @@ def serve(
 
 def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     """Run tasks alongside the servers that share a database, until Ctrl-C. Others take over unfinished tasks."""
-    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - slow to import
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
-
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     settings = load_settings()

@@ -1,7 +1,5 @@
 """The `shardlift snapshot` commands."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Literal
 

@@ -1,7 +1,5 @@
 """The `shardlift status` command, which shows the status of one cluster or all of them."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

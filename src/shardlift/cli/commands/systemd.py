@@ -1,7 +1,5 @@
 """The `shardlift service` commands, which install Shardlift as a systemd service with a dedicated system user."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -19,6 +17,7 @@ from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.config.state_dir import SYSTEM_SETTINGS, SYSTEM_STATE_DIR, write_private_file
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.messages.remedy import advise
+lazy from shardlift.hosts.local.users import UNPRIVILEGED_USER, find_user
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -106,8 +105,6 @@ def _require_systemd() -> None:
 
 def _require_accessible_program(program: Path) -> None:
     """Raise UsageError unless every user can run this installation of Shardlift."""
-    from shardlift.hosts.local.users import UNPRIVILEGED_USER  # noqa: PLC0415 - slow to import
-
     for path in (program, Path(sys.executable), Path(__file__)):
         blocked = UNPRIVILEGED_USER.find_inaccessible_path(path)
         if blocked is not None:
@@ -150,8 +147,6 @@ def _require_usable_state_dir() -> None:
 
 
 def _create_service_user() -> None:
-    from shardlift.hosts.local.users import find_user  # noqa: PLC0415 - as above
-
     if find_user(_NAME) is None:
         account_options = ("--home-dir", str(SYSTEM_STATE_DIR), "--no-create-home", "--shell", "/usr/sbin/nologin")
         _run_system_command("useradd", "--system", "--user-group", *account_options, _NAME)

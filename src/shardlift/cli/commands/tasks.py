@@ -1,7 +1,5 @@
 """The `shardlift task` commands, which inspect and control tasks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal

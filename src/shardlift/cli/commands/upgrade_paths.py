@@ -1,7 +1,5 @@
 """The `shardlift route` commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 import typer

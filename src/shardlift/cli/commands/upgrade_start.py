@@ -4,8 +4,6 @@ What the operator sees depends on what the upgrade does: one hop, a rebuild befo
 changes only the endpoint that starts it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -126,7 +124,7 @@ def _preview_and_hold(session: Session, ref: str, body: Document) -> None:
         report: api.UpgradeCheckAnswer = post_and_show_progress(
             session.get_client(), ref, "checks", body=strip_upgrade_path_fields(body) | {"rehearse": None}
         )
-    except (RefusedError, BusyError):  # the request to start reports the same
+    except RefusedError, BusyError:  # the request to start reports the same
         return
     if report["ok"]:
         warnings = announce_warnings(session, report["findings"], ref)

@@ -1,7 +1,5 @@
 """The `shardlift check` and `shardlift upgrade` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`shardlift check URL`, for a cluster that has not been adopted."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The `shardlift open` command, which opens the web UI in a browser."""
 
-from __future__ import annotations
-
 import os
 import webbrowser
 from typing import Annotated

@@ -3,14 +3,14 @@
 A line that needs the real parser, such as one with quotes or --url, is left to Typer.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
 import sys
 from pathlib import Path
 from typing import Any
+
+lazy from shardlift.cli.completion.values import complete_value
 
 INDEX_FILE = Path(__file__).with_name("index.json")
 _NEEDS_PARSER = re.compile(r"""["'\\=]""")
@@ -76,8 +76,6 @@ def _list_values(values: list[str] | str, arguments: list[str], prefix: str) -> 
     """Return a parameter's values. The index has either the values themselves, or their kind."""
     if isinstance(values, list):
         return values
-    from shardlift.cli.completion.values import complete_value  # noqa: PLC0415 - commands and options do not need it
-
     return complete_value(values, arguments[0] if arguments else "", prefix)
 
 

@@ -1,14 +1,16 @@
 """Names and versions to complete. This only reads files, and never creates a state directory or contacts a server."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+lazy import sqlite3
 
 from shardlift.config.state_dir import get_default_state_dir, impersonate_owner
+lazy from shardlift.hosts.kinds import CREATED_KINDS
+lazy from shardlift.images.catalog import ImageCatalog
+lazy from shardlift.releases.references import add_known_releases
 
 _BUSY_TIMEOUT_S = 0.2
 _SHELL_SAFE = re.compile(r"[A-Za-z0-9_.-]+")  # the shell evaluates completions
@@ -33,10 +35,6 @@ def _list_snapshot_names(query: _Query, cluster: str) -> list[str]:
 
 def _list_target_versions(query: _Query, cluster: str) -> list[str]:
     """Return all versions, limited to those that the cluster can use if the cluster is known."""
-    from shardlift.hosts.kinds import CREATED_KINDS  # noqa: PLC0415 - as below
-    from shardlift.images.catalog import ImageCatalog  # noqa: PLC0415 - slow to import, and only needed after Tab
-    from shardlift.releases.references import add_known_releases  # noqa: PLC0415 - as above
-
     engines = query("SELECT engine FROM cluster WHERE ? IN (name, id)", cluster)
     drivers = query("SELECT driver FROM cluster WHERE ? IN (name, id)", cluster)
     try:
@@ -63,8 +61,6 @@ def _get_state_dir() -> Path:
 
 def _query_database(statement: str, *values: str) -> list[str]:
     """Run a query and return its first column. Empty if the state directory has no readable SQLite database."""
-    import sqlite3  # noqa: PLC0415 - as above
-
     database = _get_state_dir() / "shardlift.db"
     try:
         with impersonate_owner(database.parent):
@@ -73,5 +69,5 @@ def _query_database(statement: str, *values: str) -> list[str]:
             uri = f"{database.absolute().as_uri()}?{'mode=ro' if in_use else 'mode=ro&immutable=1'}"
             with closing(sqlite3.connect(uri, uri=True, timeout=_BUSY_TIMEOUT_S)) as connection:
                 return [str(row[0]) for row in connection.execute(statement, values)]
-    except (OSError, sqlite3.Error):
+    except OSError, sqlite3.Error:
         return []

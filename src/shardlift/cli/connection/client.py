@@ -1,7 +1,5 @@
 """The CLI's client for the native API. Uses only the standard library, to keep startup fast."""
 
-from __future__ import annotations
-
 import json
 import math
 import ssl
@@ -19,6 +17,7 @@ from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, Proxy
 from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
 from shardlift.messages.remedy import advise
+lazy from shardlift.model.values.addresses import format_host_port, parse_http_url
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -183,8 +182,6 @@ class ServerConnection:
         own: bool = False,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        from shardlift.model.values.addresses import parse_http_url  # noqa: PLC0415 - would slow down `--help`
-
         try:
             self.name = parse_http_url(url)
         except ValueError:
@@ -232,8 +229,6 @@ class ServerConnection:
         return future.result()
 
     def _make_connection_error(self, cause: object) -> ShardliftError:
-        from shardlift.model.values.addresses import format_host_port  # noqa: PLC0415 - as above
-
         address = format_host_port(self.name)
         if isinstance(cause, ssl.SSLCertVerificationError):
             return UsageError(
@@ -272,6 +267,6 @@ def _build_request_path(path: tuple[str, ...], query: Mapping[str, object]) -> s
 def _parse_json_object(text: bytes) -> Document | None:
     try:
         document = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return document if isinstance(document, dict) else None

@@ -3,8 +3,6 @@
 The deadline is checked only when the command waits, so it never interrupts a short request.
 """
 
-from __future__ import annotations
-
 import math
 import time
 

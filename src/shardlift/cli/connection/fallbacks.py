@@ -3,8 +3,6 @@
 Their types promise every field, so read them with `get`, or test first that they are not empty.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:

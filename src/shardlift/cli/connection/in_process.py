@@ -1,7 +1,5 @@
 """The server application embedded in a CLI command, for use when no server is running."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket
@@ -10,7 +8,7 @@ from collections.abc import Callable, Collection, Coroutine
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 from starlette.routing import Match
@@ -29,8 +27,7 @@ from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.bare_app import create_bare_app
 from shardlift.service.service import Service
-
-T = TypeVar("T")
+lazy from shardlift.background.loops import Loops, run_loops
 
 
 class InProcessConnection:
@@ -59,7 +56,7 @@ class InProcessConnection:
             self.close()
             raise
 
-    def _run_until_complete(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run_until_complete[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to completion, and raise KeyboardInterrupt if the user pressed Ctrl-C.
 
         `asyncio.Runner.run` loses the Ctrl-C if the coroutine swallows the cancellation. That can happen when an
@@ -190,8 +187,6 @@ class _ClusterRunner:
         self._loops = AsyncExitStack()
 
     async def start(self) -> None:
-        from shardlift.background.loops import Loops, run_loops  # noqa: PLC0415 - slow to import, like the runner
-
         await self._loops.enter_async_context(run_loops(self._service, self._runner, Loops.RUNNER))
 
     def stop_jobs(self) -> None:

@@ -1,7 +1,5 @@
 """Discovery of the server that runs on a state directory, with authentication as the directory's owner."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import os
@@ -22,7 +20,7 @@ def find_local_server(state_dir: Path) -> ServerConnection | None:
         mark = info["mark"]
         address = str(info["address"])
         token = str(info["owner_token"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     if read_process_start_token(pid) != mark:  # the PID may have been reused after a `kill -9` of the server
         return None
@@ -35,5 +33,5 @@ def find_local_server(state_dir: Path) -> ServerConnection | None:
 def get_os_username() -> str:
     try:
         return getpass.getuser()
-    except (OSError, KeyError):  # the UID has no user name
+    except OSError, KeyError:  # the UID has no user name
         return str(os.getuid())

@@ -1,7 +1,5 @@
 """Lookups of a cluster's upgrade path, which may not exist."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.client import NativeApiClient
@@ -16,7 +14,7 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocum
     """Return the latest upgrade path of a cluster. None if it has none, or if `ref` does not identify a cluster."""
     try:
         return client.get("clusters", ref, "route")
-    except (NotFoundError, UsageError):
+    except NotFoundError, UsageError:
         return None
 
 

@@ -5,8 +5,6 @@ releases it. Each command that runs tasks therefore also locks one byte of a fil
 releases that lock when the process exits.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os
@@ -67,7 +65,7 @@ class LockFileRunnerDetector(RunnerDetector):
     def _has_registered_runner(self, cluster_id: str) -> bool:
         try:
             self._set_lock(cluster_id, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return True
         self._set_lock(cluster_id, fcntl.LOCK_UN)
         return False

@@ -1,13 +1,11 @@
 """The state of one CLI invocation: its API connection and the state directory's profile."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from collections.abc import Collection
 
 import typer
 
@@ -18,13 +16,13 @@ from shardlift.cli.display.output import print_notice
 from shardlift.config.state_dir import get_default_state_dir, impersonate_owner, resolve_state_dir
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.remedy import advise
-
-if TYPE_CHECKING:  # imported lazily at run time, because most commands only query a server
-    from collections.abc import Collection
-
-    from shardlift.cli.connection.in_process import InProcessConnection
-    from shardlift.model.job import JobKind
-    from shardlift.model.requests import Credentials
+lazy from shardlift.cli.connection.in_process import InProcessConnection
+lazy from shardlift.config.settings import load_settings, warn_about_unknown_settings
+lazy from shardlift.model.job import JobKind
+lazy from shardlift.model.requests import Credentials
+lazy from shardlift.model.values.addresses import parse_http_url
+lazy from shardlift.service.home.profile import load_profile
+lazy from shardlift.tls.contexts import create_client_tls_context
 
 NO_SERVER_NOTICE = (
     "no server is running, so this command runs the task itself. If the terminal closes, it continues in the "
@@ -107,8 +105,6 @@ class LocalConnection:
 
     def _connect_in_process(self) -> InProcessConnection:
         if self._embedded is None:
-            from shardlift.cli.connection.in_process import InProcessConnection  # noqa: PLC0415 - slow to import
-
             self._embedded = InProcessConnection()
             if self._cluster is not None:  # the server has exited in the meantime
                 print_notice(NO_SERVER_NOTICE)
@@ -214,8 +210,6 @@ class Session:
         token = os.environ.get("SHARDLIFT_TOKEN")
         if not token:
             profile = load_stored_credentials(self.state_dir)
-            from shardlift.model.values.addresses import parse_http_url  # noqa: PLC0415 - as above
-
             with suppress(ValueError):  # `ServerConnection` reports an invalid URL
                 url = parse_http_url(url)
             if profile is None or profile.url.rstrip("/") != url:  # never send the token to another server
@@ -232,9 +226,6 @@ class Session:
             )
         tls = None
         if os.environ.get("SHARDLIFT_TLS_CA_FILE"):
-            from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import, and rarely needed
-            from shardlift.tls.contexts import create_client_tls_context  # noqa: PLC0415 - as above
-
             tls = create_client_tls_context(load_settings())
         return ServerConnection(url, {"X-Auth-Token": token}, tls)
 
@@ -242,8 +233,6 @@ class Session:
 def _warn_about_unknown_variables() -> None:
     """Warn about misspelled variables such as SHARDLIFT_HOM, which would silently select the wrong server."""
     if any(name.startswith("SHARDLIFT_") and name not in _USUAL_VARIABLES for name in os.environ):
-        from shardlift.config.settings import warn_about_unknown_settings  # noqa: PLC0415 - slow to import, and rarely needed
-
         warn_about_unknown_settings(os.environ)
 
 
@@ -272,8 +261,6 @@ def reject_url_option(context: typer.Context) -> None:
 
 def load_stored_credentials(state_dir: Path) -> Credentials | None:
     """Load the state directory's profile, or return None if there is none. Raises UsageError if it is unusable."""
-    from shardlift.service.home.profile import load_profile  # noqa: PLC0415 - slow to import, needed by few commands
-
     with impersonate_owner(state_dir):
         return load_profile(state_dir / "credentials.toml")
 

@@ -1,7 +1,5 @@
 """What follows an abort: the rest of its task, the rejection of a canary, and the cleanup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Per-host progress display on stderr for long-running requests."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress

@@ -1,9 +1,7 @@
 """The warnings and finished stages of a request. Each is printed once, as soon as any response contains it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.findings import add_findings
@@ -19,9 +17,12 @@ if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
 FindingDocument = Mapping[str, Any]
-_CheckOrStart: TypeAlias = (
-    "api.UpgradeCheckAnswer | api.GroupCheckDocument | api.StartedTaskDocument | api.StartedPathDocument "
-    "| api.StartedGroupDocument"
+type _CheckOrStart = (
+    api.UpgradeCheckAnswer
+    | api.GroupCheckDocument
+    | api.StartedTaskDocument
+    | api.StartedPathDocument
+    | api.StartedGroupDocument
 )
 
 

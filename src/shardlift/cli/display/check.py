@@ -1,7 +1,5 @@
 """Rendering of check results for URLs, clusters, upgrade paths, restarts, replacements and moves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, cast
 

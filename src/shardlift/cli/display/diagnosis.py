@@ -1,7 +1,5 @@
 """The output of `shardlift diagnose`: the verdict, the facts about each node, and the numbered steps."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cli.display.layout import OutputBuffer

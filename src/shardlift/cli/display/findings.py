@@ -1,7 +1,5 @@
 """Terminal rendering of findings: the reason and rule ID, then the subjects, evidence and remedy."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

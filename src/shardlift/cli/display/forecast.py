@@ -1,10 +1,8 @@
 """Rendering of a check's plan, with one line per node. In a large cluster, similar nodes share a line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, cast
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
@@ -15,7 +13,7 @@ if TYPE_CHECKING:
 
 _MAX_UNGROUPED_NODES = 12
 _MIN_GROUP_SIZE = 3  # fewest nodes that share a line
-Check: TypeAlias = "api.CheckAnswer | api.HopReportDocument"
+type Check = api.CheckAnswer | api.HopReportDocument
 
 _TARGETS_MAX = 2
 _GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data", "from_zone", "to_zone")

@@ -1,7 +1,5 @@
 """Terminal hangup detection, which lets a command keep running its task after the terminal closes."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """The countdown that gives an operator time to act on the warnings of an upgrade or a restart."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """Handling of Ctrl-C, SIGTERM, timeouts and hangups while a command runs a task, so that no node is left stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any

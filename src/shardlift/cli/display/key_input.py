@@ -1,7 +1,5 @@
 """Non-blocking keyboard input for single-key prompts."""
 
-from __future__ import annotations
-
 import os
 import select
 import termios

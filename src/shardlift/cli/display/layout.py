@@ -5,8 +5,6 @@ so each paragraph or row is a single line there. Many values come from tenants, 
 through `to_printable` and never interpreted as Rich markup.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Self

@@ -1,7 +1,5 @@
 """Reflowing of manual pages for the terminal. Rich's Markdown renderer is not used because it wraps commands."""
 
-from __future__ import annotations
-
 import re
 from itertools import takewhile
 

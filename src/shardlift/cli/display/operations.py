@@ -1,7 +1,5 @@
 """Progress display for long-running operations, such as downloads and comparisons."""
 
-from __future__ import annotations
-
 import time
 from contextlib import nullcontext
 from typing import TYPE_CHECKING

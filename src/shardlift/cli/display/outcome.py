@@ -1,7 +1,5 @@
 """The result of watching a task or an upgrade path."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

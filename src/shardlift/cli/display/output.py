@@ -3,8 +3,6 @@
 See `layout.py` for the formatting.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence

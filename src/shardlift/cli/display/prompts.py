@@ -1,7 +1,5 @@
 """Interactive confirmation prompts."""
 
-from __future__ import annotations
-
 import sys
 
 import typer

@@ -1,7 +1,5 @@
 """Terminal output for snapshot restores: progress, results, and their status in the snapshot list."""
 
-from __future__ import annotations
-
 import time
 from contextlib import nullcontext
 from dataclasses import fields

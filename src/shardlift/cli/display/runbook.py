@@ -1,7 +1,5 @@
 """The output of `upgrade --commands`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cli.display.layout import OutputBuffer

@@ -1,7 +1,5 @@
 """The live terminal display and its widgets, with timestamped log lines as the non-interactive fallback."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

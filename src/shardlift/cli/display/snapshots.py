@@ -1,7 +1,5 @@
 """Takes a snapshot, waits for it and describes it, for `snapshot create` and for the offer before a rebuild."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING

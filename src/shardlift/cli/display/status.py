@@ -1,7 +1,5 @@
 """The output of `shardlift status`. All sentences come from the server."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Rendering of the server's summary of a cluster, task or check."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Static output for a single task and for a cluster's task list."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Task progress as a log on stderr, with one timestamped line per significant event."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ ID. Logs, notifications and JSON always use the ID, because the name may refer t
 read.
 """
 
-from __future__ import annotations
-
 import shlex
 from typing import TYPE_CHECKING
 

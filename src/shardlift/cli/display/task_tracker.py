@@ -3,8 +3,6 @@
 Polling is throttled, so a task that changes rapidly does not increase the load on the server.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from datetime import UTC, datetime

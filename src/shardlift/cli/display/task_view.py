@@ -1,7 +1,5 @@
 """The live terminal view of a task, and its final result block."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

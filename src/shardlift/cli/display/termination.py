@@ -3,8 +3,6 @@
 If no server is running, SIGTERM starts the same graceful shutdown as Ctrl-C.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from types import FrameType

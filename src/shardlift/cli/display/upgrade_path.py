@@ -1,7 +1,5 @@
 """Output for a started upgrade path: its status, and one line per hop."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.client import NativeApiClient

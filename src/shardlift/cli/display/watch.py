@@ -1,7 +1,5 @@
 """The task watcher, which follows a task until it ends and also runs it if there is no server."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -3,8 +3,6 @@
 The upgrade may have no running task yet, because it is waiting for a snapshot, an earlier hop or another cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The upgrade path watcher, which follows each hop and also runs the path if there is no server."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Rendering of `--help` pages: a description, examples, and grouped commands or options."""
 
-from __future__ import annotations
-
 import inspect
 import shutil
 import tomllib

@@ -3,8 +3,6 @@
 These names only produce a hint. They are not accepted as aliases, so they are not part of the public API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.messages.remedy import advise

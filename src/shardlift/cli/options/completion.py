@@ -1,7 +1,5 @@
 """Typer's callbacks that complete values. Each is named `complete_KIND`, from which the index takes the kind."""
 
-from __future__ import annotations
-
 import typer
 
 from shardlift.cli.completion.values import complete_value

@@ -3,8 +3,6 @@
 Secrets are never passed as command-line arguments, because all users can see those in the process list.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Callable, Sequence
@@ -19,6 +17,7 @@ from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.options.tokens import parse_api_key, parse_bearer_token
 from shardlift.config.text_files import parse_secret, read_file_or_stdin
 from shardlift.errors import UsageError
+lazy from shardlift.tls.pem import convert_to_pem
 
 User = Annotated[str | None, typer.Option(help="Username for the cluster. Shardlift prompts for the password.")]
 PasswordFile = Annotated[str | None, typer.Option(help="File with the password for --user, or - for standard input.")]
@@ -203,8 +202,6 @@ def _read_secret(
 
 
 def _read_pem_file(file: Path, option: str) -> str:
-    from shardlift.tls.pem import convert_to_pem  # noqa: PLC0415  (slow to import, and few commands get a certificate)
-
     try:
         return convert_to_pem(read_file_or_stdin(file, option), str(file))
     except ValueError as error:

@@ -1,7 +1,5 @@
 """Opening of log files, which logrotate may have compressed and a Windows shell may have re-encoded."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import re

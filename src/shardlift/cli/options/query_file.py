@@ -3,8 +3,6 @@
 The input is streamed, so memory use stays low even for a very large search slow log.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Command options for simulated clusters."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """Parsing of API keys and tokens as the engines issue them: bare, with a scheme prefix, or in a JSON response."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """The `--watch`, `--until` and `--timeout` options. The last two are stored in the session for the task watcher."""
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """A parser for curl command lines."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

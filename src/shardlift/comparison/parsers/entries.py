@@ -1,7 +1,5 @@
 """The entry types of a query file, and the reasons for skipping an entry."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

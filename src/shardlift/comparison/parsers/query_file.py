@@ -1,7 +1,5 @@
 """Conversion of query file entries to queries. Each entry is either used or listed with a skip reason."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Readers for the index and parameters of JSON Lines records, `_msearch` headers and benchmark operations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any

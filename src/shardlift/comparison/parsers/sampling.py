@@ -1,7 +1,5 @@
 """Sampling that reduces a query file of any size to what a comparison needs. Only log lines are dropped."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

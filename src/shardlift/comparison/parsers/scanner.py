@@ -3,8 +3,6 @@
 An invalid entry never prevents the next one from being read.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

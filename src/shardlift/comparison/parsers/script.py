@@ -1,7 +1,5 @@
 """Classification of shell commands as curl requests, possible searches, or unrelated commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 `shlex` is not enough, because it cannot tell where a command ends or what the shell expands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A parser for search slow log entries, in the text and JSON layouts of both engines and of log collectors."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

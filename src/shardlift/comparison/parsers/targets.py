@@ -1,7 +1,5 @@
 """Classification of requests by method and URL. Only the listed read-only endpoints count as queries."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A part that could be the body, the index or a parameter makes the entry "not compared". Other parts get a note.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -3,8 +3,6 @@
 The user's client would substitute these variables, so such a request cannot be replayed as written.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client for the engine in the comparison sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Reads the cluster, node and index defaults of the engines in the sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from shardlift.comparison.defaults import is_comparable, list_changed_defaults

@@ -1,7 +1,5 @@
 """Loads indices into the sandbox, from their latest snapshot if the host can read it, or else as a sample."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing

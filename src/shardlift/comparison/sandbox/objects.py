@@ -1,7 +1,5 @@
 """Creates the cluster's stored objects in the sandbox, and prepares a request for each."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Runs the same queries against both versions in the sandbox."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
@@ -194,7 +192,7 @@ class QueryRunner:
             batch_size = _GENERATED_BATCH_SIZE if queries[len(results)].origin is Origin.MADE else _USER_BATCH_SIZE
             batch = queries[len(results) : len(results) + batch_size]
             replies = await self.client.send_batch([build_query_request(query, may_write=not old) for query in batch])
-            results += await asyncio.to_thread(list, map(parse_query_result, batch, replies))
+            results += await asyncio.to_thread(list, map(parse_query_result, batch, replies, strict=True))
         return results
 
 

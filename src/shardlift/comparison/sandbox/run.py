@@ -1,7 +1,5 @@
 """Orchestration of one comparison. The cluster itself is never modified."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Document and query values used in comparisons, which are kept only in this process's memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field

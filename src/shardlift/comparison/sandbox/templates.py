@@ -1,7 +1,5 @@
 """Creates an index from each template in the sandbox, and reads its definition."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Parsing of deprecation log lines in the engines' text, JSON and ECS layouts."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

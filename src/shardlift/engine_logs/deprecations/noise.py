@@ -1,7 +1,5 @@
 """Detection of log entries that do not come from the operator's applications."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.engine_logs.deprecations.entries import DeprecationEntry

@@ -1,7 +1,5 @@
 """Conversion of a log's last lines to a `DeprecationLog`. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Removal of request content from log messages and client names. Names of fields, indices and routes remain."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.engine_logs.passwords import mask_passwords

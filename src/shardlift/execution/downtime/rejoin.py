@@ -1,7 +1,5 @@
 """The last phase of a full-cluster restart: start all nodes, form the cluster and restore client traffic."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Inspects snapshot repositories before and after a rollback. See `model.abandoned_history`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 

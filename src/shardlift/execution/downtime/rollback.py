@@ -3,8 +3,6 @@
 No response from the cluster is needed before the restart, because the new version may not run at all.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Collection
 from contextlib import suppress

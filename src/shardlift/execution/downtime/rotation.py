@@ -4,8 +4,6 @@ A repository keeps its name, so SLM, SM and Shardlift's own schedule need no cha
 locked, which means that it is registered as read-only.
 """
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass, field
 

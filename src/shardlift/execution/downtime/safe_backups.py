@@ -1,7 +1,5 @@
 """The last work of a rollback: make sure that no new snapshot reuses files from the discarded history."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from shardlift.errors import BusyError, EngineError

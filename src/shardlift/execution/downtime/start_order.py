@@ -1,12 +1,9 @@
 """Starting first the nodes that cannot find the others. `planning.start_order` explains why."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
@@ -22,8 +19,6 @@ from shardlift.model.discovery import DiscoveryConfig
 from shardlift.planning.discovery import format_address
 from shardlift.planning.roles import is_master_eligible
 from shardlift.planning.start_order import SeedGraph
-
-T = TypeVar("T")
 
 
 class StartOrder:
@@ -55,7 +50,7 @@ class StartOrder:
             await self._waiting
         return await start_node_engine(ctx)
 
-    async def start_nodes(
+    async def start_nodes[T](
         self, ctx: StepContext, nodes: Collection[Node], start: Callable[[Node], Awaitable[T]]
     ) -> list[T]:
         """Call `start` for the first nodes among these, and then for the others. It must not wait for the node."""

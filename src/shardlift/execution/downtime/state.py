@@ -1,7 +1,5 @@
 """Progress tracking for a full-cluster restart, used to resume after a crash or a retry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime

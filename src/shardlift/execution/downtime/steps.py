@@ -1,7 +1,5 @@
 """The sub-steps of a full-cluster restart that differ from those of a rolling upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Host operations that Shardlift performs itself: over SSH, locally or in the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.execution.context import BOOT_POLL_INTERVAL_S, POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult

@@ -3,8 +3,6 @@
 Shardlift verifies the result in the cluster instead of relying on what they report.
 """
 
-from __future__ import annotations
-
 from shardlift.errors import EngineError, SameNameError
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.model import ObservedNode, SubStep

@@ -1,7 +1,5 @@
 """Host operations that the user's script performs (`--host-command`). It is run once for each action."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 There is no timeout, and the node keeps working normally until it is stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable

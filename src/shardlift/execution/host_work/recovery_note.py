@@ -1,7 +1,5 @@
 """The note left on a stopped node's host, which tells an operator how to continue if Shardlift is unavailable."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """The wait for nodes that have left the cluster unexpectedly, which a service manager often starts again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.errors import EngineError

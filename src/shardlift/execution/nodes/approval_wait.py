@@ -1,7 +1,5 @@
 """The canary's wait for approval, which reports its state, its shards and whether it can be rejected."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Waiting for a node to join, by long-polling the cluster health."""
 
-from __future__ import annotations
-
 from collections.abc import Sized
 from contextlib import suppress
 

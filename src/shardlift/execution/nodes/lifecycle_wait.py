@@ -10,8 +10,6 @@ An index is awaited while its shard copies make progress. A busy cluster never r
 starts late in the wait counts only if the node cannot stop without it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping

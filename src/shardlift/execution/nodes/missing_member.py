@@ -1,7 +1,5 @@
 """Diagnostics for a running node that has not joined under its own name, or has lost its data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from shardlift.engine.protocol import Engine

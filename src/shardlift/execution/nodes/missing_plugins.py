@@ -1,7 +1,5 @@
 """Detection of plugins that a node had before the upgrade and now lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from shardlift.model import Image, ObservedPlugin

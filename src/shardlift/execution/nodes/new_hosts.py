@@ -1,7 +1,5 @@
 """Preparation of the hosts that nodes move to. All must be ready before the first node stops."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.errors import DriverError

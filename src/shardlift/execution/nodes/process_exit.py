@@ -1,7 +1,5 @@
 """Error reporting for an engine process that exited unexpectedly."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from shardlift.engine_logs.failure_cause import find_rejected_jvm_option

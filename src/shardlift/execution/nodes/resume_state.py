@@ -10,8 +10,6 @@ running. The safeguards are skipped for a half-upgraded node that is down or out
 need them, and may be unable to join.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 

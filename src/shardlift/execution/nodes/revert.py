@@ -5,8 +5,6 @@ happened, so it tries to start the old version. If that fails, the new version i
 repair.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, replace
 

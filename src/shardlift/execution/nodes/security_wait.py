@@ -1,7 +1,5 @@
 """Waiting for the security plugin of a node that has joined the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.execution.context import StepContext, StepFailedError

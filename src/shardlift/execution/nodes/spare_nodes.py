@@ -9,8 +9,6 @@ only started copy of a shard (invariant 1): its copies are relocated first, or a
 directory.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress

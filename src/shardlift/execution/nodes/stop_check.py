@@ -3,8 +3,6 @@
 No other node may be down, the rest must be able to elect a master, and the node must not hold a shard's last copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Container
 from dataclasses import replace

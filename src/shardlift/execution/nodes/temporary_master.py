@@ -6,8 +6,6 @@ vote. Two conditions ensure that: enough master-eligible nodes remain, and every
 configuration is in the cluster.
 """
 
-from __future__ import annotations
-
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes

@@ -1,7 +1,5 @@
 """Guards against starting an unplanned engine version, because packages and symlinks can change at any time."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from shardlift.errors import DriverError

@@ -1,7 +1,5 @@
 """Recovery from a failure during a full-cluster restart. It is automatic only if no write can be lost."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Procedures that stop all nodes together: a full-cluster restart, and a rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

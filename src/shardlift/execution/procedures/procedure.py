@@ -1,7 +1,5 @@
 """The base class for task procedures, and the default sub-step implementations."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass

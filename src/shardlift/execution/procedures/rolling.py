@@ -1,7 +1,5 @@
 """Procedures that keep the cluster available: a rolling task, and the rejection of its canary."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Sequence
 from contextlib import suppress
@@ -106,7 +104,7 @@ class RollingProcedure(Procedure):
             result = await self.run.retry(lambda: self._restart_failed_node(self.create_context(plan, step), step))
         except (EngineError, DriverError) as error:  # for example, the host is down
             return (f"Shardlift could not determine whether {plan.name} can be reverted: {error.message}",)
-        except (ShardliftError, NewExecutorNeededError):  # for example, the cluster lease is lost
+        except ShardliftError, NewExecutorNeededError:  # for example, the cluster lease is lost
             raise
         except Exception as error:  # noqa: BLE001  (the task must end, or the next process would fail here again)
             _log.exception("node recovery failed", task=self.run.task.id, node=plan.name)

@@ -1,7 +1,5 @@
 """Checks of the cluster and the host for anything that prevents reverting a canary."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.engine.protocol import Engine

@@ -1,7 +1,5 @@
 """Restarts the canary on the new version if its rejection fails after the stop. It stays excluded from allocation."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The canary stays excluded from allocation until sub-step 11 has seen the old ver
 instead of failing if the cluster still needs the canary. Waiting does no harm, and an operator can abort it.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

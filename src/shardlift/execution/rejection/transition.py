@@ -3,8 +3,6 @@
 A shard that has reached the new version cannot return, so only an approval lifts the canary's exclusion.
 """
 
-from __future__ import annotations
-
 from shardlift.errors import EngineError, RefusedError
 from shardlift.execution.context import ClusterContext
 from shardlift.execution.rejection.obstacles import get_old_image_id, prepare_rejection

@@ -1,7 +1,5 @@
 """The shard copies on a waiting canary, and the replicas that are missing while it waits."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

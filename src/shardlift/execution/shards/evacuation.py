@@ -11,8 +11,6 @@ status (TransportGetShutdownStatusAction):
 It has also stalled if the engine allows a move but never makes it, because the target node has refused the copy.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ except for the first node's copies, which move twice. For D bytes of data on N n
 total.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

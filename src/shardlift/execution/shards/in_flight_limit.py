@@ -1,7 +1,5 @@
 """Limits on the number and total size of concurrent explicit relocations."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from shardlift.execution.context import StepContext

@@ -4,8 +4,6 @@ A replica is never allocated to an older node than its primary. If a primary mov
 replicas is missing, that replica may have no node left until the next one is upgraded. Waiting would have restored it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from shardlift.execution.context import StepContext, StepFailedError

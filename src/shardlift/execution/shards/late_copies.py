@@ -1,7 +1,5 @@
 """Evacuation of unreplicated shards of indices that clients created after sub-step 0."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.execution.context import StepContext

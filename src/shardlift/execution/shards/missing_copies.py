@@ -1,7 +1,5 @@
 """Explains why shard copies are still unassigned after their node has rejoined."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The shard recoveries that a node's rejoin waits for, and whether they make progress."""
 
-from __future__ import annotations
-
 import math
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext

@@ -5,8 +5,6 @@ and the old one is restored at the end of the sub-step. After a failure, an abor
 other settings. If the limit cannot be read or set, copies move at the engine's own rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Waiting for retention leases before an in-place stop, so that copies can use operation-based recovery."""
 
-from __future__ import annotations
-
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.messages.formatting import format_size, pluralize

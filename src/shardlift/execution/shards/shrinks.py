@@ -1,7 +1,5 @@
 """Evacuation and replacement of a node while lifecycle policies pin indices, so that their copies cannot move."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from shardlift.errors import EngineError

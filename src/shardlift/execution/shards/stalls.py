@@ -4,8 +4,6 @@ Each shard has its own timer, so that other indices cannot reset it. A timer pau
 by itself, such as a recovery or a snapshot. Only the relocation of an awaited copy resets it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 

@@ -1,7 +1,5 @@
 """Sub-step 4: disable replica allocation, so that the node's replicas are not rebuilt elsewhere."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.errors import EngineError

@@ -1,7 +1,5 @@
 """Sub-step 11: wait for the node to rejoin and recover its shards, then restore client traffic."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Sub-step 5: back up the node's configuration."""
 
-from __future__ import annotations
-
 from shardlift.execution.context import ONLY_RESTARTED, StepContext, StepResult
 from shardlift.execution.host_work import get_host_operations
 

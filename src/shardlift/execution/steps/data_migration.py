@@ -1,7 +1,5 @@
 """Sub-step 0: relocate shard copies off the node."""
 
-from __future__ import annotations
-
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.nodes.spare_nodes import (

@@ -1,7 +1,5 @@
 """Sub-step 2: elect a different master while the current one is still running."""
 
-from __future__ import annotations
-
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.undo_log import VOTING

@@ -1,7 +1,5 @@
 """Sub-step 7: replace the node's engine with that of the target image."""
 
-from __future__ import annotations
-
 from shardlift.execution.context import ONLY_RESTARTED, StepContext, StepResult
 from shardlift.execution.host_work import get_host_operations
 

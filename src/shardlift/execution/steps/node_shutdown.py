@@ -1,7 +1,5 @@
 """Sub-step 6: stop the engine process."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult

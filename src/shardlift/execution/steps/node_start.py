@@ -1,7 +1,5 @@
 """Sub-step 10: start the engine and wait for it to respond over HTTP."""
 
-from __future__ import annotations
-
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.execution.host_work import get_host_operations
 from shardlift.model import EXCLUDE_NAME

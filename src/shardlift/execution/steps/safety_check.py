@@ -1,7 +1,5 @@
 """Sub-step 1: evaluate the safety rules again, right before the node stops."""
 
-from __future__ import annotations
-
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.lifecycle_wait import LifecycleWait

@@ -1,7 +1,5 @@
 """Sub-step 12: clean up and mark the node as done."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult

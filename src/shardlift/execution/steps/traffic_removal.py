@@ -1,7 +1,5 @@
 """Sub-step 3: drain client traffic from the node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

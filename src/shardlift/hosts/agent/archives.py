@@ -1,7 +1,5 @@
 """The tar archives in which files are sent to the host agent."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Mapping
 from dataclasses import dataclass

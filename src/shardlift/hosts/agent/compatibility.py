@@ -4,8 +4,6 @@ Increment `PROTOCOL`, here and in `shell/head.sh`, when Shardlift starts to rely
 still supports the verbs of earlier protocols, so it can be installed before all servers are updated.
 """
 
-from __future__ import annotations
-
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse
 from shardlift.messages.quoting import command

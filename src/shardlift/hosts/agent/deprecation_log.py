@@ -1,7 +1,5 @@
 """Reading of a node's deprecation log through the host agent."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The base class of the SSH and local drivers, which both delegate to the host agent."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence

@@ -4,8 +4,6 @@ The agent names a disk that is still full when it fails (`shell/durability.sh`).
 failed write has freed its space again, the shell has exited without a message, or the agent is older than protocol 9.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 _SYSTEM_ERRORS = ("No space left on device", "Disk quota exceeded")

@@ -1,7 +1,5 @@
 """Parsers for the responses of `shell/home_files.sh`, `shell/outside_files.sh` and `shell/trust_store.sh`."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterator
 from dataclasses import replace

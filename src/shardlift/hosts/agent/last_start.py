@@ -1,7 +1,5 @@
 """Diagnosis of a failed start from the records that `shell/last_start.sh` collects. Performs no I/O."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

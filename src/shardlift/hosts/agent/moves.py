@@ -3,8 +3,6 @@
 The verbs are implemented in `moves.sh`, `spare.sh` and `settle.sh` under `shell/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Typed wrappers for the host agent verbs that apply to both systemd units and local nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import hashlib

@@ -1,7 +1,5 @@
 """Detection of missing programs on a host. Bypasses the host agent, which may be outdated or unable to run."""
 
-from __future__ import annotations
-
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse, NodeAgent, require_success
 from shardlift.model.host_programs import PACKAGE_MANAGERS, PROGRAMS, MissingPrograms, Purpose

@@ -1,7 +1,5 @@
 """Conversion of the host agent's inspection output to a host report."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """Saving and restoring of rollback data through the host agent (see `shell/kept.sh`)."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 

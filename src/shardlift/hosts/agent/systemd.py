@@ -1,7 +1,5 @@
 """The host agent client for nodes managed by systemd. `shell/head.sh` documents the agent's verbs."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

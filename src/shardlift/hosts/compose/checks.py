@@ -1,7 +1,5 @@
 """Read-only checks for data loss and other problems that recreating a project's containers would cause."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence

@@ -3,8 +3,6 @@
 The sandbox is a new single-node cluster with security disabled, created from a service's images.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Awaitable, Callable, Sequence
 

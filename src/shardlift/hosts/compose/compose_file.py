@@ -1,7 +1,5 @@
 """Line-level editing of Compose files that preserves all other text. Performs no I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Local and SSH connections to a Compose project."""
 
-from __future__ import annotations
-
 from shardlift.config.settings import Settings
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.services import Services

@@ -1,7 +1,5 @@
 """Container details parsed from `docker inspect` output. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Detection of files that exist only in a container and would be lost if it were recreated."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection, Mapping

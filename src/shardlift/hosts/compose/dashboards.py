@@ -3,8 +3,6 @@
 They must match the engine version and do not support rolling upgrades.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import posixpath
@@ -190,5 +188,5 @@ def is_ready_response(status: int, body: bytes) -> bool:
     try:
         overall = json.loads(body)["status"]["overall"]
         return (overall.get("level") or overall.get("state")) in _READY
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return False

@@ -1,7 +1,5 @@
 """Read-only checks for files that a new Kibana or Dashboards container would lose and settings that it would reject."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.errors import DriverError

@@ -1,7 +1,5 @@
 """Comparison of resolved Compose service definitions. Performs no I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable, Mapping

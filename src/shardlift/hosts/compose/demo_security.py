@@ -4,8 +4,6 @@ The image's entrypoint runs the demo installer in each new container. The genera
 settings file, so the checks run the installer in a temporary container to obtain them.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection

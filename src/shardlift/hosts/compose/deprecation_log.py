@@ -1,7 +1,5 @@
 """Reading of a container's deprecation log, from its log file or from its console."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Discovery of a Compose project and its nodes from the running containers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

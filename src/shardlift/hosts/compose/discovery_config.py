@@ -1,7 +1,5 @@
 """Reading of the discovery settings with which a container would next start."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A wrapper for the `docker` and `docker compose` commands on a project's host."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

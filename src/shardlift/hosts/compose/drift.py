@@ -1,7 +1,5 @@
 """Read-only detection of drift between a container and the Compose files that define it."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection
 

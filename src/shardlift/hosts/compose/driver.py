@@ -3,8 +3,6 @@
 While a stopped node is being changed, its service is on hold: a placeholder runs instead of the engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 

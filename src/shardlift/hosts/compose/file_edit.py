@@ -1,7 +1,5 @@
 """File edits that can be applied and undone in any order, even if other lines have changed. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher, unified_diff

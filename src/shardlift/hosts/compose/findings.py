@@ -1,7 +1,5 @@
 """Constructors for the findings that the `compose_project_ready` rule reports."""
 
-from __future__ import annotations
-
 from shardlift.model import Finding, Severity
 
 

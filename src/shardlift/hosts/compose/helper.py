@@ -1,7 +1,5 @@
 """A helper container that runs the host agent's data operations on a node's mounts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.hosts.agent.node import AgentResponse, NodeAgent, assemble_script

@@ -4,8 +4,6 @@ With the containerd image store, a pull skips layers that another image has alre
 `docker save` succeeds, but the archive lacks those layers.
 """
 
-from __future__ import annotations
-
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 from shardlift.errors import DriverError

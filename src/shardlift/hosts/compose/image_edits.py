@@ -4,8 +4,6 @@ During the task, each service is pinned to its new image, so that nodes change o
 updated where the user defines it, and the pins are removed.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Before edits are applied, the intent to apply them is recorded in the project state.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.errors import DriverError

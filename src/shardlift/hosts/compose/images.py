@@ -1,7 +1,5 @@
 """Pulling, building and inspection of service images."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Any

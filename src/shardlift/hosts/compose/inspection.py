@@ -1,7 +1,5 @@
 """Inspection of a project's nodes and staging of their new images."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

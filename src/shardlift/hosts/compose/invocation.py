@@ -5,8 +5,6 @@ different environment. Stored variables and file contents can be secret, so they
 standard input instead of on the command line.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import secrets

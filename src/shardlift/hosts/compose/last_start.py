@@ -1,7 +1,5 @@
 """Diagnosis of why a container exited, based on its Docker state and its log."""
 
-from __future__ import annotations
-
 from shardlift.engine_logs.failure_cause import ProcessExit, explain_exit
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.services import Services

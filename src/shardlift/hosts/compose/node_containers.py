@@ -3,8 +3,6 @@
 This is needed for containers that have no running engine process to inspect.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -1,7 +1,5 @@
 """Detection of other Compose projects that share the edited files. Their next `up -d` would apply the edits."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection
 
 from shardlift.hosts.compose.container import LABEL, Container

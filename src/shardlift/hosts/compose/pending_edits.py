@@ -4,8 +4,6 @@ Compose's dry run cannot distinguish such edits from Shardlift's own. Each servi
 it is checked, and compared again before its container is replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.errors import DriverError

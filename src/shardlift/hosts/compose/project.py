@@ -3,8 +3,6 @@
 Shardlift always runs Compose to resolve the files, so it gets the same result as the user.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import posixpath
@@ -13,7 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
@@ -27,7 +25,6 @@ from shardlift.hosts.compose.invocation import (
 )
 from shardlift.hosts.compose.variables import parse_env_file
 
-T = TypeVar("T")
 Model = Mapping[str, Any]
 """The output of `docker compose config`. It contains passwords, and must never be logged."""
 
@@ -152,7 +149,7 @@ class ProjectFiles:
 
         return await self._run_with_profiles(run)
 
-    async def _run_with_profiles(self, run: Callable[[Sequence[str]], Awaitable[T]]) -> T:
+    async def _run_with_profiles[T](self, run: Callable[[Sequence[str]], Awaitable[T]]) -> T:
         """Call `run` with the Compose options that enable all profiles.
 
         If Compose rejects that combination, retry with only the profiles that are in use.

@@ -1,7 +1,5 @@
 """Test starts of a copy of a node before an upgrade, a rollback or a restart."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Rollback for Compose projects. The old data and the old image are both saved inside the node's data mount."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 

@@ -5,8 +5,6 @@ kills the node copy and deletes its data. The copy gets new volumes for data and
 read-only.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -183,8 +181,9 @@ class NodeCopy:
         }  # fmt: skip
         injected: dict[str, Any] = {}
         for kind in ("configs", "secrets"):  # those from files are among the mounts
-            service[kind] = [entry for entry in resolved.get(kind, ()) if "file" not in model[kind][entry["source"]]]
-            injected[kind] = {entry["source"]: model[kind][entry["source"]] for entry in service[kind]}
+            entries = [entry for entry in resolved.get(kind, ()) if "file" not in model[kind][entry["source"]]]
+            service[kind] = entries
+            injected[kind] = {entry["source"]: model[kind][entry["source"]] for entry in entries}
         return {"services": {"node": service}, "volumes": volumes, **injected}
 
 

@@ -1,7 +1,5 @@
 """Planning of edits to one service's environment and labels that affect no other service. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.hosts.compose.compose_file import ComposeFile

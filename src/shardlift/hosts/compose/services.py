@@ -4,8 +4,6 @@ A stopped container can be started again by a reboot or by the user's `docker co
 Shardlift puts the service on hold: it replaces the entrypoint with a placeholder in the user's Compose file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import tarfile

@@ -1,7 +1,5 @@
 """Translation of a node's settings for a new version, in both environment variables and mounted files."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

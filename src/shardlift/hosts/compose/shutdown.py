@@ -4,8 +4,6 @@ Docker signals only process 1. If a shell started the engine without `exec`, the
 killed. The entrypoints of OpenSearch 1.3.7 to 1.3.16 and 2.5 to 2.14 do this, as do many custom commands.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 

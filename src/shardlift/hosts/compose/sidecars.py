@@ -4,8 +4,6 @@ A sidecar loses these when that container restarts or is replaced, although Dock
 `Services.stop` records the sidecars, so that any later process can reattach them.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Reads the startup settings of an OpenSearch container, and of the container that would replace it."""
 
-from __future__ import annotations
-
 from shardlift.hosts.agent.node import parse_decimal
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.configuration.startup_settings import SETTINGS_FILE, parse_engine_options, parse_file_settings

@@ -4,8 +4,6 @@ The state includes text that Shardlift writes to the Compose files. It is theref
 that the engine's user cannot tamper with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Mapping

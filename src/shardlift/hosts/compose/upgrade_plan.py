@@ -1,7 +1,5 @@
 """Read-only planning of a project's upgrade: images, settings and final edits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.errors import DriverError

@@ -1,7 +1,5 @@
 """Detection of service variables that can only have come from the user's shell. Performs no I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable

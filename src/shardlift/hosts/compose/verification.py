@@ -3,8 +3,6 @@
 Each function either raises DriverError or records the definitions that match their containers.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 
 from shardlift.errors import DriverError

@@ -1,7 +1,5 @@
 """Planning of an upgrade's final edits, which update the version where the user defines it, such as in `.env`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

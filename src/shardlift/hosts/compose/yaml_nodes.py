@@ -1,7 +1,5 @@
 """Parsing of a Compose file into YAML nodes with source positions. Performs no I/O."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Sequence
 from typing import Any

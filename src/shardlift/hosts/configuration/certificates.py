@@ -1,7 +1,5 @@
 """Lookup of the certificate files that a node's settings use."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """An operator's configuration file, translated for another release, with a diff and notes about the changes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

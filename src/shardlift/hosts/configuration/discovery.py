@@ -1,7 +1,5 @@
 """Reading of a node's discovery settings from its files, options and environment, for all installation types."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping

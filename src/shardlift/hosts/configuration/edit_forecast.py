@@ -1,7 +1,5 @@
 """Prediction of a node's configuration edits for releases whose default files are not on its host yet."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

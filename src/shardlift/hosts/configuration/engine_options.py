@@ -1,7 +1,5 @@
 """Parsing of the `-E` options with which a command line overrides an engine's settings."""
 
-from __future__ import annotations
-
 import re
 
 _FLAG = r"(?:--|-[dqsv]*)E"  # short options can be combined, as in `-dE`

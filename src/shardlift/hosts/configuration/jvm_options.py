@@ -3,8 +3,6 @@
 These functions are pure, so the upgrade makes exactly the changes that the rehearsal showed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

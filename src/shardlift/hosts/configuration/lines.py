@@ -1,7 +1,5 @@
 """Line handling for the merges of configuration files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable
 from difflib import SequenceMatcher

@@ -4,8 +4,6 @@ Its lines are not independent. A component, such as an appender or its layout, c
 prefix. The engine does not start if a component is incomplete, or if a logger refers to a missing appender.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 

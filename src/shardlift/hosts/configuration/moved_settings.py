@@ -1,7 +1,5 @@
 """Settings changes for a node's move to another host. Preserves all other text and performs no I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Parsing of the settings in an OpenSearch command line and in its settings file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ All other lines are kept, because operators edit this file, even on nodes that S
 pure, so the upgrade makes exactly the changes that the rehearsal showed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

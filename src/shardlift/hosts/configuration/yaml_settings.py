@@ -3,8 +3,6 @@
 Parsing follows SnakeYAML, which the engines use.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

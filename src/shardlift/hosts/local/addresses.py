@@ -1,7 +1,5 @@
 """Addresses for local nodes. Each gets its own address in 127/8, or its own ports where only 127.0.0.1 exists."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import socket

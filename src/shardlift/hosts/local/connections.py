@@ -1,7 +1,5 @@
 """Local command execution with the interface and semantics of SSH connections."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -50,9 +48,7 @@ class LocalConnections:
                     stdin = f"{prompt_reply[1]}\n".encode() + stdin
                 except asyncio.IncompleteReadError as ended:
                     before = ended.partial
-            if not stdin and process.stdin is not None:  # before Python 3.12, `communicate` would leave it open
-                process.stdin.close()
-            stdout, stderr = await process.communicate(stdin or None)
+            stdout, stderr = await process.communicate(stdin)
         finally:
             if process.returncode is None:
                 with suppress(ProcessLookupError):

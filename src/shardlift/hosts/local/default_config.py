@@ -3,8 +3,6 @@
 Like a package manager, this module replaces unmodified files and preserves the operator's changes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path, PurePosixPath
@@ -20,7 +18,7 @@ def parse_marker(content: bytes | None) -> Mapping[str, object]:
     """Parse a marker file, or return an empty mapping if it is invalid. The engine's user controls its content."""
     try:
         return dict(json.loads(content or b""))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return {}
 
 

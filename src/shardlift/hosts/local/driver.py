@@ -1,7 +1,5 @@
 """The driver for local nodes, which live in SHARDLIFT_HOME/nodes and keep running after Shardlift exits."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -10,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import flush_path, flush_tree, make_dirs, rename_durably, validate_path_component
@@ -31,8 +28,6 @@ from shardlift.hosts.protocol import Backup, ConfigRestoreResult, EngineProcess,
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, NewHost, Node, ObservedPlugin, Version
 from shardlift.model.discovery import DISCOVERY_TYPE
-
-T = TypeVar("T")
 
 _STOP_TIMEOUT_S = 30
 _SETTINGS_FILES = {get_settings_filename(kind): kind for kind in EngineKind}
@@ -361,7 +356,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         del node
         return _SETTINGS_FILES
 
-    async def _run_with_node_lock(self, node: Node, work: Callable[[NodePaths], T]) -> T:
+    async def _run_with_node_lock[T](self, node: Node, work: Callable[[NodePaths], T]) -> T:
         paths = NodePaths.from_node(self._nodes, node)
 
         def run_locked() -> T:

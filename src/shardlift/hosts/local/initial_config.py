@@ -1,7 +1,5 @@
 """The initial configuration of a local node: image defaults, settings file, environment and arguments."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

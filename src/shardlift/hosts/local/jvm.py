@@ -1,7 +1,5 @@
 """Discovery of a JVM that can run an image and that the node's user can access."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -200,6 +198,6 @@ def _query_version(java: Path) -> str:
 def _run_java(java: Path, option: str) -> str:
     try:
         result = run_command([java, option], timeout_s=_PROBE_TIMEOUT_S)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return (result.stdout + result.stderr).decode(errors="replace")

@@ -1,7 +1,5 @@
 """The directory layout of a local node, and helpers for small state files."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path
@@ -51,7 +49,7 @@ def read_json(path: Path) -> dict[str, Any]:
     """Return the JSON object in the file. Empty if the file is missing or damaged."""
     try:
         data = json.loads(path.read_text("utf-8"))
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return {}
     return data if isinstance(data, dict) else {}
 

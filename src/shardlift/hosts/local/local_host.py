@@ -1,21 +1,17 @@
 """The local machine as a host, and the agent client for local nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import NodeAgent, assemble_script
 from shardlift.hosts.protocol import CompletedCommand
 from shardlift.processes.subprocesses import run_command
 
-T = TypeVar("T")
 PARTS = (
     "files",
     "durability",
@@ -28,7 +24,7 @@ PARTS = (
 )
 
 
-async def run_in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
+async def run_in_thread[T](work: Callable[[], T], subject: str = "this machine") -> T:
     """Run a function in a thread, converting OSError to DriverError.
 
     A thread cannot be interrupted, so a canceled call waits for the thread to finish. Otherwise, the caller could

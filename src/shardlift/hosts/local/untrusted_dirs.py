@@ -8,8 +8,6 @@ The directory's own ancestors must be writable only by root. Symlinks among them
 have created them, for example to use a larger disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -20,8 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from shardlift.errors import DriverError
-from shardlift.messages.quoting import command
-from shardlift.messages.remedy import advise
 
 _DEPTH_MAX = 64
 _COPY = ".shardlift-copy"
@@ -79,14 +75,7 @@ def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
         raise DriverError(
             f"Shardlift cannot delete {path}: a file system is mounted at {mount}", remedy="unmount it, then try again"
         )
-    try:
-        shutil.rmtree(path, ignore_errors=ignore_errors)
-    except RecursionError:
-        if not ignore_errors:
-            raise DriverError(
-                f"Shardlift cannot delete {path}: its directories are nested too deeply",
-                remedy=advise("run `{}`, then try again", command("rm -rf {}", path)),
-            ) from None
+    shutil.rmtree(path, ignore_errors=ignore_errors)
 
 
 def _find_mount(path: Path) -> str | None:

@@ -3,8 +3,6 @@
 If Shardlift runs as root, each cluster gets its own user, so that no engine can read another cluster's data.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -4,8 +4,6 @@ Root extracts these archives with ownership preserved, but some are created by t
 Shardlift therefore rewrites every archive before it is extracted.
 """
 
-from __future__ import annotations
-
 import io
 import stat
 import tarfile

@@ -1,7 +1,5 @@
 """Checks that Shardlift, clients and other nodes will accept a node's certificates on its new host. Performs no I/O."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """A single node's move to another host: its new configuration, the host checks and the file transfer."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Checks that a spare host has the directories, mounts and users that a node requires. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

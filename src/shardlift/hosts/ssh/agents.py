@@ -1,7 +1,5 @@
 """SSH connections and agent clients for the hosts that share one set of credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.config.settings import Settings

@@ -1,7 +1,5 @@
 """A JSON Lines log, in the state directory, of the commands that Shardlift runs over SSH."""
 
-from __future__ import annotations
-
 import json
 import logging
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Command execution over SSH or locally, as the login user or as root through sudo."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex
@@ -18,6 +16,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import SshAccess
 from shardlift.processes.subprocesses import flatten_output
 from shardlift.timing.deadlines import active_timeout
+lazy from shardlift.hosts.ssh import ssh_connection
 
 if TYPE_CHECKING:
     from shardlift.hosts.ssh.ssh_connection import Connections
@@ -60,8 +59,6 @@ class SshHosts:
     ) -> None:
         self._connections: Connections | LocalConnections = LocalConnections()
         if not ssh_access.machine:
-            from shardlift.hosts.ssh import ssh_connection  # noqa: PLC0415 - slow to import, and rarely needed
-
             self._connections = ssh_connection.Connections(ssh_access.user, config, system)
         self._password = _SudoPassword(ssh_access.sudo_password)
         self._log = log

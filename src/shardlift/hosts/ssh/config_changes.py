@@ -1,7 +1,5 @@
 """The configuration changes that a systemd-managed node needs for another release."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from dataclasses import replace

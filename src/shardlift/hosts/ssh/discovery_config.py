@@ -1,7 +1,5 @@
 """Reading of the discovery settings with which systemd would next start a node."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import partial

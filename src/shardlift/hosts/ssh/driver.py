@@ -1,7 +1,5 @@
 """The SSH driver for adopted clusters. Extends `SystemdDriver` with reboots and node moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Inspection of systemd-managed nodes before a task, including their rehearsals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Mapping

@@ -3,8 +3,6 @@
 A package manager has their digests. For an archive installation, they come from the archive in Shardlift's images.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import tarfile

@@ -4,8 +4,6 @@ If the copy fails to start, up to three more attempts determine whether the caus
 metadata or the host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping

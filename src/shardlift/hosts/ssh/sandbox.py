@@ -1,7 +1,5 @@
 """The comparison sandbox on a node's host. `agent/shell/sandbox.sh` creates it and relays HTTP requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field

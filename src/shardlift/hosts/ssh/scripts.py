@@ -4,8 +4,6 @@ A script keeps running if Shardlift exits or the connection is lost. Its files a
 the user's home, so it runs once per key and a later call can collect the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ asyncssh rejects trailing comments, durations such as 1m, named ports and encodi
 differs from OpenSSH on commas in a Host line, backslashes, `ProxyCommand=` and the order of included files.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

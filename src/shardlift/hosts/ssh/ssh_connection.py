@@ -3,8 +3,6 @@
 asyncssh takes about half a second to import, so only `commands.py` imports this module, and lazily.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The keys, known hosts and jump hosts for an SSH login, and the errors for a rejected one."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -69,7 +67,7 @@ class _Client(asyncssh.SSHClient):
         try:
             self._agent = await asyncssh.connect_agent(self._path)
             keys = await self._agent.get_keys()
-        except (OSError, ValueError, asyncssh.Error):  # there is no agent
+        except OSError, ValueError, asyncssh.Error:  # there is no agent
             return None
         known = [key for key in keys if key.public_data in self._configured_keys]
         return known + ([] if self._identities_only else [key for key in keys if key not in known]) or None

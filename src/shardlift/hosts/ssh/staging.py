@@ -1,7 +1,5 @@
 """Downloads and uploads that a host needs before its node stops."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The settings on disk apply to the next start. They match the running process onl
 started. Variables are not resolved, because changes to systemd's environment cannot be detected.
 """
 
-from __future__ import annotations
-
 from shardlift.hosts.agent.node import require_success
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.configuration.startup_settings import SETTINGS_FILE, parse_engine_options, parse_file_settings

@@ -2,8 +2,6 @@
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The interface through which the parts of the systemd driver reach a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ Each parser accepts any unambiguous spelling and returns a canonical form, which
 must be proportional to the input length, because any API client can send 1 MiB.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Parsers for URLs, socket addresses and certificate fingerprints."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Parser for days of the week, such as `Fri, Sat`, `Mon..Fri`, `weekdays` or `daily except sunday`."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.model.values import InvalidValueError, normalize_ranges

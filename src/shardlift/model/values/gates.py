@@ -1,7 +1,5 @@
 """Parsers for gate limits, such as `heap_percent=85` or `Heap-Percent: 85 %, search_latency <= 0.2s`."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.model.values import InvalidValueError, match_keyword, normalize_keyword, require_short_input

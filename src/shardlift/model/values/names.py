@@ -4,8 +4,6 @@ Names must match exactly. A similar name is suggested in the error message but n
 belong to a different cluster or node.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Parsers for numbers with units, such as `50,5`, `85%`, `500Mi`, `1h 30min`, `PT15M` or `30/min`."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 A shell normally expands `~`, but the value stays unexpanded if a settings file or a container sets the variable.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from shardlift.model.values import strip_input

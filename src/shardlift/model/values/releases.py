@@ -1,7 +1,5 @@
 """Parser for engine releases, such as `OpenSearch 3.4.0`, `v3.4`, `3.x`, `latest`, and apt or Docker names."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The engines rename with a Java regular expression. Shardlift must know the new n
 literal text with at most one wildcard group.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

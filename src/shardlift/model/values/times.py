@@ -3,8 +3,6 @@
 Examples: `Fri, Sat 10pm-4am europe/berlin`, `22h30-4h`, `Sat 22:00 - Mon 06:00`, `T22:00Z/PT6H`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

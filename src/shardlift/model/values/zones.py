@@ -1,7 +1,5 @@
 """Parser for time zones, such as `Europe/Berlin`, `berlin`, `UTC`, `GMT+2` or `+0200`."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo

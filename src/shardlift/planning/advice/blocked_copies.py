@@ -1,7 +1,5 @@
 """Findings about shard copies that cannot be relocated, according to the allocation model or the engine."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field

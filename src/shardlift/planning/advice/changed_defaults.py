@@ -1,7 +1,5 @@
 """Advice on how to keep the behavior of defaults that the target version changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

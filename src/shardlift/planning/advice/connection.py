@@ -1,7 +1,5 @@
 """The description and the remedy of each reason why a cluster's REST API cannot be used."""
 
-from __future__ import annotations
-
 from shardlift.errors import LICENSE_REMEDY, ConnectionProblem
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster

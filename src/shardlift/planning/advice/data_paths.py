@@ -1,7 +1,5 @@
 """Commands and instructions that move a node's data aside without touching anything else in its data paths."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The `shardlift diagnose` command that examines the nodes of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from shardlift.messages.diagnose_hints import build_host_diagnose_command, format_diagnose_command, list_compose_options

@@ -4,8 +4,6 @@ Elasticsearch's packages write no other discovery setting than the initial maste
 discovery bootstrap check. If its transport is on loopback, it starts, but can bootstrap a cluster by itself.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 

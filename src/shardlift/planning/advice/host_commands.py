@@ -4,8 +4,6 @@ Manual upgrades, runbooks, manual rejections and diagnoses all use it. Each sequ
 an interruption. `tests/real/hosts/test_installation_contract.py` compares their results with those of the host agent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

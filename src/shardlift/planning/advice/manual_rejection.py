@@ -1,7 +1,5 @@
 """Shell commands and instructions for manually reverting a rejected canary to its old version."""
 
-from __future__ import annotations
-
 from shardlift.messages.remedy import advise
 from shardlift.messages.scripts import comment
 from shardlift.model import Image, ObservedNode

@@ -1,7 +1,5 @@
 """Shell commands and instructions for upgrading a node manually on its host."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 

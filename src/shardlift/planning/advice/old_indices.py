@@ -3,8 +3,6 @@
 All indices that Shardlift can rebuild get the same remedy, so that views show them as one finding.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 

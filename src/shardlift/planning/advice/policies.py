@@ -1,7 +1,5 @@
 """Advice about lifecycle policies. It never changes a setting of an index while a policy manages that setting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from shardlift.messages.formatting import format_names

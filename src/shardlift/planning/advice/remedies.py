@@ -1,7 +1,5 @@
 """Remedies for shard copies that cannot be relocated, by allocation decider, with a REST request where possible."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.messages.quoting import quote_name, request

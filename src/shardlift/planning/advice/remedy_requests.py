@@ -4,8 +4,6 @@ Each request can be sent without editing, and a destructive request comes with a
 remedy offers alternatives, they are separated by "or", and a destructive one comes last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from urllib.parse import quote

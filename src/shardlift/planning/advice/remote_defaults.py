@@ -4,8 +4,6 @@ The engine rejects such a setting unless the remote cluster's address is in the 
 transient settings or the configuration file. A node with an invalid file does not start.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

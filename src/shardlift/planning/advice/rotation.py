@@ -1,7 +1,5 @@
 """Messages about snapshot repositories that could not be rotated after a rollback."""
 
-from __future__ import annotations
-
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model.abandoned_history import AbandonedHistory, UnrotatedRepository

@@ -1,7 +1,5 @@
 """The runbook: the requests and commands for performing an upgrade manually, in the order that Shardlift uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A remedy never suggests simply deleting a system index.
 """
 
-from __future__ import annotations
-
 import re
 
 from shardlift.messages.quoting import request

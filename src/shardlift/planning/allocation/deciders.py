@@ -5,8 +5,6 @@ in OpenSearch and Elasticsearch (`org.*.cluster.routing.allocation.decider`). Th
 because their objections are temporary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shardlift.model import Decision

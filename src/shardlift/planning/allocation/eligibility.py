@@ -1,7 +1,5 @@
 """The nodes that can hold each index, according to their roles and the index's allocation filters and tiers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

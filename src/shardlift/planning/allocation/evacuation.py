@@ -1,7 +1,5 @@
 """Simulates how the engine moves shard copies while a node is evacuated, stops and rejoins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from heapq import nsmallest

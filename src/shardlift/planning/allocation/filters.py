@@ -1,7 +1,5 @@
 """Cluster and index allocation filters, modeled on the engines' DiscoveryNodeFilters and FilterAllocationDecider."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterable, Mapping

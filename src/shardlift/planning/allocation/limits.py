@@ -1,7 +1,5 @@
 """Parsing of the cluster settings that determine a node's shard capacity and zone."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from shardlift.model import (

@@ -1,7 +1,5 @@
 """Selection of the least loaded node that accepts a shard copy, without scanning all nodes."""
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush, heapreplace
 
 from shardlift.planning.allocation.deciders import (

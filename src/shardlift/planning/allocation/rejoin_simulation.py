@@ -6,8 +6,6 @@ though its files are present (ReplicaShardAllocator). Only a last copy returns a
 onto its node (PrimaryShardAllocator).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The cluster model in which the dry run moves shard copies. It is mutable, but deterministic and free of I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 All nodes stop, upgrade and start in parallel, so the cluster is down about as long as one node in a rolling task.
 """
 
-from __future__ import annotations
-
 from statistics import fmean
 
 from shardlift.planning.estimates.initial_estimate import estimate_duration_range_s

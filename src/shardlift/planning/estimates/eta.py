@@ -16,8 +16,6 @@ The estimate is built as follows:
 A full-cluster restart has no earlier node to measure, so it uses the plan's estimate, counted from the first node stop.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

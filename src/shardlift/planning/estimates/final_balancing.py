@@ -1,7 +1,5 @@
 """Estimation of the shard relocations that the engine performs after the last node is done."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The initial estimate of a task's duration, before any node has been measured."""
 
-from __future__ import annotations
-
 from statistics import median
 
 from shardlift.model import Plan, SubStep, Task

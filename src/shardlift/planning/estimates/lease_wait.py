@@ -1,7 +1,5 @@
 """The trade-off between waiting for retention leases to renew and letting the engine copy shard files again."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Estimation of how many indices, such as daily or rollover indices, will be created during the upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 

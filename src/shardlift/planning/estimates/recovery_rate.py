@@ -4,8 +4,6 @@ The limit (`indices.recovery.max_bytes_per_sec`) protects clients. Shardlift dou
 capacity, and halves it as soon as one is busy. If a node's load is unknown, the original limit is restored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The number of bytes that a task has moved and has left to move, including evacuations in progress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 

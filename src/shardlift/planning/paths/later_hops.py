@@ -1,7 +1,5 @@
 """Projection of the current cluster onto a later hop of its upgrade path, so that rules can check that hop early."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import Cluster, ClusterSettings, HostReport, Image, Observation, ObservedIndex, PlannedHop

@@ -1,7 +1,5 @@
 """The search for a sequence of supported upgrades from one release to another."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace

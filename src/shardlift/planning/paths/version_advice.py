@@ -1,7 +1,5 @@
 """Advice that can be followed only while the cluster runs a certain version of an upgrade path."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

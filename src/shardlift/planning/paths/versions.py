@@ -4,8 +4,6 @@ Sources: the Elastic and OpenSearch upgrade guides and the join checks of both e
 docs/paths.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.model import EngineKind, Image, ObservedIndex, Version

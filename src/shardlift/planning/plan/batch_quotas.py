@@ -1,7 +1,5 @@
 """Limits on how many nodes of a role or a tier may stop together."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass

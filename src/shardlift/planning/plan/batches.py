@@ -1,7 +1,5 @@
 """Ordering of nodes, and their grouping into batches that stop together."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Allocation exclusions do not apply to machine learning jobs. A job on the canary
 minimum engine version, so older nodes may refuse to open the job after the canary is rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.messages.formatting import format_names, pluralize

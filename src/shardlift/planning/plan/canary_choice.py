@@ -1,7 +1,5 @@
 """The choice of the canary, which holds no shard copies while it waits for an approval."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The dry run of a plan, which predicts where each shard copy goes and which copies cannot move."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Planning of the explicit shard moves that evacuate a node in the cluster's current state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Planning of a full-cluster restart, with or without an upgrade."""
 
-from __future__ import annotations
-
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Forecast, NodeForecast, NodePlan, Plan, Strategy
 from shardlift.planning.estimates.downtime import estimate_downtime_s

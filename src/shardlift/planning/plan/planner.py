@@ -1,7 +1,5 @@
 """Planning of upgrades and other tasks that stop nodes one at a time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import Finding, Node, NodePlan, ObservedNode, Plan, Severity, Strategy

@@ -1,7 +1,5 @@
 """Planning for the `surge` strategy: which nodes share a spare node, and how it is removed at the end."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import groupby
 

@@ -3,8 +3,6 @@
 It joins before the first master moves, and leaves after the last one has moved.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.model import Node, NodePlan, ObservedNode, Plan

@@ -6,8 +6,6 @@ count against the current configuration, while nodes that stop one after another
 proof.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from shardlift.messages.formatting import pluralize

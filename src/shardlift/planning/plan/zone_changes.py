@@ -1,7 +1,5 @@
 """Assignment of nodes to new zones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 

@@ -5,8 +5,6 @@ filters apply to it. These checks therefore use the account's roles and the shar
 affect.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_names, pluralize

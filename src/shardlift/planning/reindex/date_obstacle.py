@@ -1,7 +1,5 @@
 """The refusal of an index whose date pattern has no java.time equivalent, and the requests that rebuild it manually."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

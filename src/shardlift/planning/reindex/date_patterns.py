@@ -5,8 +5,6 @@ Elasticsearch 7 and OpenSearch 1 read a pattern with Joda if version 6 created t
 Joda also accepts sloppy text, such as `2020-1-5` for `yyyy-MM-dd`. java.time rejects that, but does not misread it.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import combinations, pairwise
 

@@ -4,8 +4,6 @@ Most settings and the mappings are part of the create request. Pipelines and an 
 documents, the aliases come with the swap, and the lifecycle policy after it (`planning.reindex.policies`).
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -4,8 +4,6 @@ Every difference counts, except for what is known to be the engine's own doing. 
 a rebuild, instead of changing the index unnoticed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -85,5 +83,5 @@ def _has_additions(requested: object, created: object) -> bool:
     if isinstance(requested, Mapping) and isinstance(created, Mapping):
         return any(key not in requested or _has_additions(requested[key], created[key]) for key in created)
     if isinstance(requested, list) and isinstance(created, list):
-        return len(created) > len(requested) or any(map(_has_additions, requested, created))
+        return len(created) > len(requested) or any(map(_has_additions, requested, created, strict=False))
     return False

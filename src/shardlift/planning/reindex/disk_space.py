@@ -1,7 +1,5 @@
 """Whether the disks have room for the copy of an index: before it is created, and while it grows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Prediction of the index rebuilds between the hops of an upgrade path, before its first hop starts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ An engine tolerates some definitions only in indices from the previous major ver
 there. They are converted only if the new index then behaves exactly as the old one does on that version.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ Equal counts do not show that the copy has read the documents as the original di
 themselves, so it needs no knowledge of what differs between versions.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

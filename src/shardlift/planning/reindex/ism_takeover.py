@@ -4,8 +4,6 @@ To ISM, the copy is a new index with a new name. A policy whose template matches
 delete documents that the original's policy, or the lack of one, would have kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shardlift.messages.quoting import request

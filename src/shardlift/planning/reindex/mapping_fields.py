@@ -1,7 +1,5 @@
 """Traversal of the field definitions in a mapping."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 The marker is removed as the last step. Earlier releases left it there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The names of rebuilt indices."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.model import Version

@@ -1,7 +1,5 @@
 """The reasons why Shardlift cannot rebuild an index, each with a remedy that keeps its data."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import cached_property

@@ -4,8 +4,6 @@ Everything needed to resume is stored in the cluster: the new index's name is de
 records which index it replaces (`_meta.shardlift`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The copy gets its policy only after the swap. What it needs for that is taken fr
 definition. If ILM advances the original during the copy, the copy then takes the same steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from shardlift.messages.formatting import format_names

@@ -4,8 +4,6 @@ Index rebuilds and the check of templates both use it. Sources: the checks of th
 mappers, `DateFormatter`, `AnalysisModule` and `CommonAnalysisPlugin`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from copy import deepcopy

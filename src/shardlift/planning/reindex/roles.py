@@ -4,8 +4,6 @@ Elasticsearch authorizes some requests on the concrete index, even if the client
 plugin extends the privileges on an alias to its indices, so its roles need no change.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping

@@ -5,8 +5,6 @@ The engine derives the next name of a series from its write index, so a rebuilt 
 over only if that does what the next regular rollover would do. Source: `MetadataRolloverService`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The refusal of a series' write index, and the requests after which it can be rebuilt."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Which index templates the engine applies to a new index. Source: `MetadataIndexTemplateService`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Selection of the saved aliases to add after a restore. An existing alias's write index never changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Resolution of the templates, pipelines, scripts and policies that restored indices need and the target lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Prediction of whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The division of a restore into requests, because `ignore_index_settings` applies to every index in a request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

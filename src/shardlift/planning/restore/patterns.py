@@ -1,7 +1,5 @@
 """Index pattern matching with the engines' syntax, in which only `*` is special."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 

@@ -4,8 +4,6 @@ A primary that no node accepts fails to restore permanently, even if such a node
 `FilterAllocationDecider`, `DataTierAllocationDecider`, `RestoreInProgressAllocationDecider`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

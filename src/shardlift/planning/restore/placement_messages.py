@@ -1,7 +1,5 @@
 """Messages about restored indices that cannot start where their settings place them, or whose files are gone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from shardlift.errors import RefusedError

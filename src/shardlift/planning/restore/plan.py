@@ -1,7 +1,5 @@
 """Planning and validation of a snapshot restore: the indices, their new names, and what they replace."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

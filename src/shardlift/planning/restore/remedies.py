@@ -1,7 +1,5 @@
 """Messages about objects that the operator must provide after a restore, because no definition was saved."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.messages.formatting import format_names

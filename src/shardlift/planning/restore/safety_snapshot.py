@@ -1,7 +1,5 @@
 """Checks and warnings for data that is missing from the safety snapshot taken before a restore."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 

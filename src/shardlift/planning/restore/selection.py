@@ -1,7 +1,5 @@
 """Selection of the indices, data streams and feature states to restore from a snapshot."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

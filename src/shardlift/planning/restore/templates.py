@@ -1,7 +1,5 @@
 """Lookup of the index templates that apply to an index or data stream."""
 
-from __future__ import annotations
-
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.planning.restore.patterns import PatternIndex
 

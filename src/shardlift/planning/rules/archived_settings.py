@@ -1,7 +1,5 @@
 """The rule about cluster settings that the target version does not recognize, and therefore archives."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

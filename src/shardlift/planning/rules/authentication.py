@@ -1,7 +1,5 @@
 """The rule about authentication methods that Shardlift cannot test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.quoting import quote_name

@@ -1,7 +1,5 @@
 """Rules about what must keep running: nodes, a majority of the votes, and the last started copy of each shard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 

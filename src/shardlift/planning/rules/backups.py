@@ -1,7 +1,5 @@
 """Rules that check whether a cluster can be restored from its snapshots."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta

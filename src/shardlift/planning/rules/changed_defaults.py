@@ -1,7 +1,5 @@
 """The rule about settings whose default changes in the target version."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from shardlift.messages.formatting import format_names, format_release, pluralize

@@ -1,7 +1,5 @@
 """Rules about cluster health, stability and load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, pluralize

@@ -1,7 +1,5 @@
 """The rule about the result of `shardlift compare`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.model import Finding

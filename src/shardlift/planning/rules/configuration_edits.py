@@ -1,7 +1,5 @@
 """The finding about the edits that Shardlift makes to the nodes' configuration."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

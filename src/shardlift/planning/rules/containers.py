@@ -1,7 +1,5 @@
 """Rules about nodes in containers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.remedy import advise

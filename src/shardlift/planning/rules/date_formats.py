@@ -1,7 +1,5 @@
 """The rule about Joda date patterns in the templates of Elasticsearch 6."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The rule about deprecated features that applications have used, according to the nodes' logs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Rules about the discovery settings that each node will have at its next start."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections import defaultdict

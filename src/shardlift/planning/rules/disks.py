@@ -1,7 +1,5 @@
 """Rules about disk watermarks and the space needed for relocated shard copies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Rules for a full-cluster restart (`--downtime`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

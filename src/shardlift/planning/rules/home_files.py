@@ -1,7 +1,5 @@
 """The rule about the operator's files in the engine's home directory."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

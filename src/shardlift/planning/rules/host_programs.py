@@ -1,7 +1,5 @@
 """The rule about the programs that a task runs on the hosts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Rules about versions, images and hosts: supported upgrades, old indices, Java and plugins."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import replace

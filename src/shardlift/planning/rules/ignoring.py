@@ -1,7 +1,5 @@
 """The effect of `--ignore-rule`, which turns a rule's predictions from blocks into warnings."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import replace

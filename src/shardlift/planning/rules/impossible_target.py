@@ -1,7 +1,5 @@
 """The part of `version_hop_allowed` that finds a target which no sequence of upgrades can reach."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.messages.formatting import format_names, format_release

@@ -1,7 +1,5 @@
 """Rules about settings that another operation or an older version has left behind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Rules about lifecycle policies: ILM on Elasticsearch, and Index State Management (ISM) on OpenSearch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, pluralize

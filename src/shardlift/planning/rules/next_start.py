@@ -1,7 +1,5 @@
 """Rules about host problems that would prevent a node from starting again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

@@ -3,8 +3,6 @@
 They check `RuleInput.batches`, or `RuleInput.node` and the nodes that stop with it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass

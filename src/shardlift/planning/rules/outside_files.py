@@ -1,7 +1,5 @@
 """The findings of `engine_files_unchanged` about a package's files outside the home directory, such as its unit."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Rules about shard placement: sufficient nodes and zones, and indices that cannot be relocated normally."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 
 from shardlift.messages.formatting import format_names, pluralize

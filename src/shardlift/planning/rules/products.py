@@ -1,7 +1,5 @@
 """Rules about products such as Wazuh and Graylog, which use the cluster and support only certain engine versions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

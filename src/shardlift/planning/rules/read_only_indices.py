@@ -1,7 +1,5 @@
 """The part of `index_compatible` that names the old indices which the target version opens only for reading."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from shardlift.messages.formatting import format_names, format_release

@@ -1,7 +1,5 @@
 """Rules about readiness for the target version: known issues, deprecations, clients and Java."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The rule that checks whether shard copies can be reallocated after a node restart, and its remedies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The list of all rules, and functions that run them for a plan, a batch order, or a single node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

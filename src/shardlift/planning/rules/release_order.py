@@ -1,7 +1,5 @@
 """The part of `version_hop_allowed` that checks the release order where the release list alone does not refuse it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import date
 

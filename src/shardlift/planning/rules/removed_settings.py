@@ -1,7 +1,5 @@
 """The rule about what the target version no longer supports in templates, indices and configuration files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 

@@ -3,8 +3,6 @@
 The engine enforces it only when an index is created or its replica count changes (AwarenessReplicaBalance).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from shardlift.messages.formatting import format_names

@@ -1,7 +1,5 @@
 """The rule about the rehearsal of a restart."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace

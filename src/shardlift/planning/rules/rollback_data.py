@@ -1,7 +1,5 @@
 """Rules about the rollback data that hosts save during an upgrade with a full-cluster restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The input that rules evaluate, and helpers for building findings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The `@rule` decorator, with which each rule declares when it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from enum import Flag, auto

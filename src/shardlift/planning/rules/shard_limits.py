@@ -1,7 +1,5 @@
 """The rule about the cluster's shard limit, which falls with each node that is down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

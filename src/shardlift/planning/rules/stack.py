@@ -1,7 +1,5 @@
 """Rules about the upgrade order of the cluster, Kibana or Dashboards, and other connected software."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, format_release

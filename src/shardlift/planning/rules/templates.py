@@ -1,7 +1,5 @@
 """The part of `no_removed_settings` that finds the templates from which the target version cannot create an index."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 

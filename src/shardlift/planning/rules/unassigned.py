@@ -1,7 +1,5 @@
 """Detection of harmless unassigned shard copies, such as replicas that are waiting for another upgraded node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from shardlift.model import CopyState, Observation, ShardCopy

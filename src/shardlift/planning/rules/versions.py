@@ -1,7 +1,5 @@
 """The part of `node_can_start` that compares a node's running version with the version installed on its host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.remedy import advise

@@ -1,7 +1,5 @@
 """Rules about writes that an upgrade is known to break."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, format_release

@@ -1,7 +1,5 @@
 """The effect of zone changes on forced awareness, and the rule that all shard copies can be allocated afterward."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

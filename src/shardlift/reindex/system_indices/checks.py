@@ -1,7 +1,5 @@
 """Collects the facts that `reindex.system_indices.requirements` evaluates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

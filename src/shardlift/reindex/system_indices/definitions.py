@@ -1,7 +1,5 @@
 """Index definitions and settings for use during and after the rebuild of a system index."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from dataclasses import replace

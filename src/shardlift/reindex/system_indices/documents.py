@@ -1,7 +1,5 @@
 """Moves documents between an index and the encrypted store, and verifies each of them."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from dataclasses import dataclass
 

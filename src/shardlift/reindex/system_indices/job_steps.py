@@ -1,7 +1,5 @@
 """Connects system index rebuilds to their job, and stops Dashboards while they run."""
 
-from __future__ import annotations
-
 import structlog
 
 from shardlift.engine.protocol import Engine

@@ -13,8 +13,6 @@ The new index has the old one's name, so a late delete request could delete it t
 deletes an empty token index, and fails without it. An attempt deletes any remaining token before it reads the index.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -118,7 +116,7 @@ class SystemIndexRebuilder:
         """Rebuild an index, or resume its rebuild. Changes nothing if it is already done."""
         try:
             await self._retry_while_unavailable(lambda: self._advance(rebuild))
-        except (FencedError, StoreError):
+        except FencedError, StoreError:
             raise
         except (ShardliftError, asyncio.CancelledError) as error:
             try:

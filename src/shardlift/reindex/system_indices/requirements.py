@@ -1,7 +1,5 @@
 """The requirements for deleting a system index in order to rebuild it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

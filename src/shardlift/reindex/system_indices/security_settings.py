@@ -1,7 +1,5 @@
 """Evaluation of the security plugin's node settings, which the REST API hides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.model.read_filters import FilterKind, ReadFilter

@@ -3,8 +3,6 @@
 The requested project is taken from the URL path, never from a header.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from contextlib import AsyncExitStack

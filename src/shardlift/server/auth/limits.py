@@ -1,7 +1,5 @@
 """Token bucket rate limits, with bounded memory, for requests per key and failed sign-ins per address."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

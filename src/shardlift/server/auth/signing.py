@@ -9,8 +9,6 @@ Three header formats are accepted, all with the same canonical request. Only the
 `V11-HMAC-SHA256 Credential=AK/date/region/service`
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,7 +1,5 @@
 """The ListClusters and ShowCluster operations, which combine stored cluster data with live status."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated

@@ -4,8 +4,6 @@
 test cannot pass for a client that would fail against the real service.
 """
 
-from __future__ import annotations
-
 import structlog
 from fastapi import Request
 

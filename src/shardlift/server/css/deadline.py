@@ -1,7 +1,5 @@
 """The time that a CSS request can spend preparing hosts before it must respond."""
 
-from __future__ import annotations
-
 from fastapi import Request
 
 from shardlift.admission.admission import RequestDeadline

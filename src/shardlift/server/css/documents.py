@@ -1,7 +1,5 @@
 """Response models of the CSS API. Pydantic fills each field from the attribute with its name or alias."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """CSS API routes for zone changes, node replacement and rolling restarts."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query, Request, Response

@@ -1,7 +1,5 @@
 """Paginated upgrade details. Clients poll them constantly, so each task's JSON is cached per revision."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from shardlift.cache import Cache

@@ -1,7 +1,5 @@
 """Parameters and request bodies of the CSS API, and its error body."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal
 

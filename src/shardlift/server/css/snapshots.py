@@ -1,7 +1,5 @@
 """CSS API routes for snapshots, and the VPC endpoint query that Terraform sends when it reads a cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 They are taken from the CSS user guide and API reference, and are listed in docs/emulator.md.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from fastapi import Request

@@ -1,7 +1,5 @@
 """CSS API routes for upgrades, which translate between the CSS format and the service layer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """FastAPI dependencies that resolve the native API caller and the clusters and tasks they can access."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated, cast
 

@@ -1,9 +1,6 @@
 """The secret arguments of hooks and host commands, which only the owner's responses include."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TypeVar
 
 from shardlift.access.permissions import Permission, has_permission
 from shardlift.model import Cluster, Task
@@ -12,10 +9,8 @@ from shardlift.server.native.schemas.tasks import TaskHead
 from shardlift.service.service import Service
 from shardlift.store.encryption import EncryptionError
 
-_Task = TypeVar("_Task", bound=TaskHead)
 
-
-async def reveal_host_command(service: Service, task: Task, document: _Task) -> _Task:
+async def reveal_host_command[Document: TaskHead](service: Service, task: Task, document: Document) -> Document:
     if task.policy.host_command_id and has_permission(Permission.NAME_PROGRAMS):
         with suppress(EncryptionError):
             document.policy.host_command = list(await service.read_host_command(task))

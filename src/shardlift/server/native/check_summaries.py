@@ -1,10 +1,7 @@
 """Summaries of checks and refused requests in the native API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from shardlift.errors import RefusedError
 from shardlift.model.requests import Move, UpgradeRequest
@@ -14,10 +11,8 @@ from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.summary import check_summary
 from shardlift.summary.data import Summary
 
-Checked = TypeVar("Checked", bound=CheckAnswer | UpgradePathReportDocument)
 
-
-def attach_summary(response: Checked, summary: Summary) -> Checked:
+def attach_summary[Checked: CheckAnswer | UpgradePathReportDocument](response: Checked, summary: Summary) -> Checked:
     response.summary = SummaryDocument.model_validate(summary)
     return response
 

@@ -1,7 +1,5 @@
 """Native API routes for creating and deleting clusters, and for their traffic hooks."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter
@@ -138,7 +136,8 @@ async def set_hook(caller: ClusterDep) -> HookAnswer:
     Only for the owner of the state directory, because the server runs the hook's program or calls its URL.
     """
     body = parse_native_body(HookBody, caller.body)
-    values = body.model_dump(exclude={"command"}) | {"headers": tuple(_parse_header(header) for header in body.headers)}
+    values = body.model_dump(exclude={"command"})
+    values["headers"] = tuple(_parse_header(header) for header in body.headers)
     hook = TrafficHook(argv=body.command, **values)
     answer = HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, hook))
     await reveal_hook_command(caller.service, caller.cluster, answer.traffic_hook)

@@ -1,7 +1,5 @@
 """Native API routes for comparing query results between two versions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated, Literal
@@ -26,6 +24,7 @@ from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
 from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_result
+lazy from shardlift.server.web.reports import render_comparison_report
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/comparisons", tags=["native"])
 
@@ -276,8 +275,6 @@ async def show_comparison(caller: ClusterDep, comparison: Ref, values: WithValue
 @authorize_as(Comparisons.find)
 async def show_comparison_report(caller: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonReport:
     """Return the HTML report for a comparison."""
-    from shardlift.server.web.reports import render_comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
-
     return ComparisonReport(
         html=render_comparison_report(caller.cluster, *await _load_comparison(caller, comparison, values=values))
     )

@@ -1,7 +1,5 @@
 """Native API routes for diagnosing nodes that do not start."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from pydantic import Field
 

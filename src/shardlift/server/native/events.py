@@ -5,8 +5,6 @@ one, so a slow client gets fewer, newer events and uses no more memory than a fa
 task share one read of it. Revoking a key closes its streams.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -148,7 +146,7 @@ async def _iter_task_events(caller: Caller, task: Task, known_revision: int) -> 
             changed = await caller.service.task_changes.wait_for_task_change(
                 task.id, known_revision, HEARTBEAT_S, caller.token
             )
-        except (NotFoundError, SignedOutError):
+        except NotFoundError, SignedOutError:
             return  # the cluster was deleted or the key was revoked
         if changed is None:
             yield _HEARTBEAT
@@ -206,7 +204,7 @@ async def _iter_cluster_events(caller: ClusterCaller, last: tuple[str, int]) -> 
             if now.busy_with != busy:
                 busy = now.busy_with
                 yield _build_cluster_event(replace(caller, cluster=now))
-    except (NotFoundError, SignedOutError):
+    except NotFoundError, SignedOutError:
         return  # the cluster was deleted or the key was revoked
 
 

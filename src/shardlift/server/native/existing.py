@@ -1,7 +1,5 @@
 """Native API routes for checking, adopting and forgetting clusters that Shardlift did not create."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Native API routes for groups, which upgrade several clusters in sequence, with optional snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Native API routes for engine images."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

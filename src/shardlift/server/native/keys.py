@@ -3,8 +3,6 @@
 A project can read its own, but only administrators can change them.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Native API routes for zone changes, node replacements and restarts."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from fastapi import APIRouter

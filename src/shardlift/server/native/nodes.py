@@ -1,7 +1,5 @@
 """Native API routes for upgrade plans and the paginated node list of a task."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Path

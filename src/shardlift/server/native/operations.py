@@ -1,7 +1,5 @@
 """Native API routes for long-running background operations."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Path, Query, Request

@@ -1,19 +1,14 @@
 """Conversion of a request body to a task policy."""
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import TypeVar
 
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest, UpgradeRequest
 from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.service.permissions import authorize_request_values
 
-RequestT = TypeVar("RequestT", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
 
-
-def apply_request_policy(
+def apply_request_policy[RequestT: (UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)](
     caller: ClusterCaller, request: RequestT, body: PolicyBody, *, canary: bool = False
 ) -> RequestT:
     """Return the request with the body's policy applied. `canary` is the default if the body omits it."""

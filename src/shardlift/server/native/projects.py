@@ -1,7 +1,5 @@
 """Native API routes for projects and the master key."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from fastapi import APIRouter, Request, Response

@@ -1,7 +1,5 @@
 """Native API routes for rebuilding indices that a newer version cannot open."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from pydantic import Field
 

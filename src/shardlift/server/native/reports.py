@@ -1,13 +1,12 @@
 """The native API route for task reports."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from pydantic import Field
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.server.native.access import CallerDep, TaskDep
 from shardlift.server.native.schemas.base import Document, Timestamp
+lazy from shardlift.server.web.reports import build_task_report
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -35,8 +34,6 @@ class ReportDocument(Document):
 @authorize_as(Permission.READ)
 async def show_report(caller: CallerDep, task: TaskDep) -> ReportDocument:
     """Return a task report: what has happened so far, who requested it, and the cause of each failed attempt."""
-    from shardlift.server.web.reports import build_task_report  # noqa: PLC0415 - slow to import, and rarely needed
-
     report = await build_task_report(caller.service, task)
     return ReportDocument.model_validate(
         {"task_id": task.id, "interruptions": report.interruptions, "html": report.html}

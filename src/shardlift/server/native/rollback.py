@@ -1,7 +1,5 @@
 """Native API routes for rolling back or finalizing an upgrade that used a full-cluster restart."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from pydantic import Field
 

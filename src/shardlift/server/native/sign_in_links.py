@@ -1,7 +1,5 @@
 """The native API route that creates sign-in links for the web UI."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 

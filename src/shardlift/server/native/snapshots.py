@@ -1,7 +1,5 @@
 """Native API routes for snapshots and restores."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path

@@ -1,7 +1,5 @@
 """Native API routes for cluster and task status, as shown by `shardlift status`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Query

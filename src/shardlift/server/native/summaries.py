@@ -1,7 +1,5 @@
 """Conversion of status summaries to native API documents, according to the caller's permissions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.access.permissions import Permission, has_permission

@@ -1,7 +1,5 @@
 """Native API routes for clusters and tasks, including node states, progress and long polling."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Query, Request

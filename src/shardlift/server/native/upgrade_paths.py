@@ -1,8 +1,6 @@
 """Native API endpoints for upgrade paths, which the API calls `route`."""
 
-from __future__ import annotations
-
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from fastapi import APIRouter, Query
 
@@ -25,8 +23,6 @@ from shardlift.summary import check_loader, state_loader
 from shardlift.summary.recovery_options import list_snapshot_warnings
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
-
-_Document = TypeVar("_Document", bound=UpgradePathDocument)
 
 
 class StartedPathDocument(UpgradePathDocument, StartResponse):
@@ -109,7 +105,9 @@ async def build_upgrade_path_document(service: Service, upgrade_path: UpgradePat
     return await _build_document(UpgradePathDocument, service, upgrade_path)
 
 
-async def _build_document(document: type[_Document], service: Service, upgrade_path: UpgradePath) -> _Document:
+async def _build_document[Document: UpgradePathDocument](
+    document: type[Document], service: Service, upgrade_path: UpgradePath
+) -> Document:
     images = {image.id: image for image in service.backend.list_images()}
     task = None if upgrade_path.task_id is None else await service.load_task(upgrade_path.task_id)
     return document.from_upgrade_path(upgrade_path, images, task)

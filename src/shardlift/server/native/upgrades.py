@@ -1,7 +1,5 @@
 """Native API routes for single-task upgrades, and for checking whether an upgrade is needed."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Query

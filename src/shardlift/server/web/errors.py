@@ -1,7 +1,5 @@
 """Error pages, for errors that cannot be displayed in a form."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Form handling. A rejected form keeps its values and shows each error next to its field."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

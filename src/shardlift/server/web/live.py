@@ -4,15 +4,13 @@ Users with the same permissions share one rendering and its encoded events, so a
 than one. An event contains only the lines that changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TypeVar, cast
+from typing import cast
 from weakref import WeakValueDictionary
 
 import structlog
@@ -31,7 +29,6 @@ from shardlift.server.web.visitors import Visitor, VisitorDep
 _log = structlog.get_logger(__name__)
 
 Render = Callable[[], Awaitable[PageContent]]
-Route = TypeVar("Route", bound=Callable[..., Awaitable[Response]])
 
 LIVE_PREFIX = "/live"
 # Update intervals: normal, for slow pages, and for many viewers. A page reports itself stale after 15 s.
@@ -47,7 +44,9 @@ _HEARTBEAT = format_sse_event(event="beat", data_str="")
 SIGNED_OUT_EVENT = format_sse_event(event="signed-out", data_str="")
 
 
-def register_live_route(router: APIRouter, path: str, events: str = "") -> Callable[[Route], Route]:
+def register_live_route[Route: Callable[..., Awaitable[Response]]](
+    router: APIRouter, path: str, events: str = ""
+) -> Callable[[Route], Route]:
     """Return a decorator that registers a `serve_live_page` route along with its event stream route.
 
     `events` overrides the path of the event stream.

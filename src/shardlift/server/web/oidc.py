@@ -1,16 +1,17 @@
 """Single sign-on with an OpenID Connect provider. Users appear in the audit log under their own names."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
+lazy from authlib.integrations.base_client import OAuthError
+lazy from authlib.integrations.starlette_client import OAuth
+lazy from joserfc.errors import JoseError
 
 from shardlift.access.sessions import Role, SessionUser
 from shardlift.config.settings import Settings
@@ -58,9 +59,6 @@ def _select_scopes(settings: Settings, metadata: Mapping[str, Any]) -> str:
 
 async def complete_sign_in(request: Request) -> Response:
     """Handle the identity provider's callback, and create a session for the authenticated user."""
-    from authlib.integrations.base_client import OAuthError  # noqa: PLC0415  (as in `_get_oidc_client`)
-    from joserfc.errors import JoseError  # noqa: PLC0415  (as in `_get_oidc_client`)
-
     service = get_app_service(request)
     provider = await _get_oidc_client(request)
     try:
@@ -126,8 +124,6 @@ async def _get_oidc_client(request: Request) -> StarletteOAuth2App:
 
     Raises UsageError if no provider is configured.
     """
-    from authlib.integrations.starlette_client import OAuth  # noqa: PLC0415  (slow to import, and rarely needed)
-
     settings = get_app_service(request).settings
     if not settings.oidc_issuer:
         raise UsageError("no identity provider is configured on this server", remedy="set SHARDLIFT_OIDC_ISSUER")
@@ -154,4 +150,4 @@ async def _get_oidc_client(request: Request) -> StarletteOAuth2App:
             f"cannot load the configuration of the provider {settings.oidc_issuer}: {error}",
             remedy="check SHARDLIFT_OIDC_ISSUER, and that this server can reach it; you can still sign in with a token",
         ) from None
-    return state.provider
+    return cast("StarletteOAuth2App", state.provider)

@@ -1,7 +1,5 @@
 """Template rendering. Each template provides a page's main content, and sets its `title` and tab `icon`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cache
 from importlib import resources

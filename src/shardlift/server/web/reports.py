@@ -1,7 +1,5 @@
 """Template context and downloadable reports for tasks and comparisons, used by the web UI and native API."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

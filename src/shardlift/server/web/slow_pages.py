@@ -1,7 +1,5 @@
 """Pages that wait for a slow check. Browsers receive a progress indicator first, and then the result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Web UI authentication: session cookies, roles, allowed host names and CSRF tokens."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import secrets

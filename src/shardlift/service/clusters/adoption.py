@@ -1,7 +1,5 @@
 """Adoption and unregistration of existing clusters. Neither operation modifies the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import uuid
@@ -43,6 +41,11 @@ from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
+lazy from shardlift.engine.access import NotListeningError, resolve_pinned_certificate
+lazy from shardlift.engine.clients import connect_to_cluster
+lazy from shardlift.engine.node_probes import find_reachable_nodes
+lazy from shardlift.hosts.ssh.agents import HostAgents
+lazy from shardlift.service.clusters.compose_adoption import discover_compose_cluster
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent.systemd import DiscoveredEngine
@@ -152,8 +155,6 @@ class Adoption:
         if access.compose is None:
             discovered = await self._discover_cluster(access)
         else:
-            from shardlift.service.clusters.compose_adoption import discover_compose_cluster  # noqa: PLC0415  (slow)
-
             discovered = await discover_compose_cluster(access, self._settings)
         members = discovered.members
         urls = discovered.urls
@@ -201,10 +202,6 @@ class Adoption:
 
     async def _discover_cluster(self, access: Access) -> DiscoveredCluster:
         """Discover a cluster through its URLs. With host credentials, also find its systemd units."""
-        from shardlift.engine.access import NotListeningError, resolve_pinned_certificate  # noqa: PLC0415  (slow)
-        from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415
-        from shardlift.engine.node_probes import find_reachable_nodes  # noqa: PLC0415
-
         try:
             access = await asyncio.to_thread(resolve_pinned_certificate, access)
             engine, _ = await connect_to_cluster(access, timeout_s=self._settings.engine_timeout_s)
@@ -421,8 +418,6 @@ class Adoption:
         self, ssh_access: SshAccess, urls: Mapping[str, str], pids: Mapping[str, int]
     ) -> Mapping[str, DiscoveredEngine]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
-        from shardlift.hosts.ssh.agents import HostAgents  # noqa: PLC0415  (slow to import)
-
         hosts = HostAgents(ssh_access, self._settings)
         try:
             engines = await hosts.find_engines(

@@ -1,7 +1,5 @@
 """Discovery of a cluster that runs in a Docker Compose project."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Cluster creation and deletion. Both modify hosts, so both hold the cluster lease."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import suppress
@@ -133,7 +131,7 @@ class ClusterLifecycle:
                     await mark_cluster_available(self._store.database, cluster.id, self._clock.now())
                 else:  # Another process finished first while this one waited for the lease.
                     require_available(cluster.name, status)
-            except (ShardliftError, asyncio.CancelledError):
+            except ShardliftError, asyncio.CancelledError:
                 if not continued and lease.is_held():
                     await asyncio.shield(self._undo_creation(cluster, driver, lease))
                 raise

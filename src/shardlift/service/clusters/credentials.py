@@ -1,7 +1,5 @@
 """Replacement of a cluster's credentials while the rest of its record must not change, as during a task."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 
@@ -11,6 +9,8 @@ from shardlift.store.access import replace_access
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
+lazy from shardlift.engine.access import resolve_pinned_certificate
+lazy from shardlift.engine.clients import connect_to_cluster
 
 
 async def replace_credentials(
@@ -21,8 +21,6 @@ async def replace_credentials(
     Returns False if there are no new ones, or if the request's URLs lead to a different cluster. Stored secrets go only
     to the stored addresses. Any other URL gets only the credentials that the request itself names.
     """
-    from shardlift.engine.access import resolve_pinned_certificate  # noqa: PLC0415  (slow to import)
-
     existing = decrypt_connection_settings(encryption, cluster)
     requested = await asyncio.to_thread(resolve_pinned_certificate, requested)
     merged = _merge_credentials(existing, requested)
@@ -41,8 +39,6 @@ async def replace_credentials(
 
 
 async def _fetch_cluster_uuid(access: Access) -> str | None:
-    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import)
-
     client, _ = await connect_to_cluster(access)
     async with client:
         return await client.fetch_cluster_uuid()

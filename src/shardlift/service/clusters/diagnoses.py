@@ -3,12 +3,9 @@
 A diagnosis is not stored, and makes no changes on the hosts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
@@ -27,10 +24,9 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
-
-if TYPE_CHECKING:  # slow to import
-    from shardlift.diagnosis.examination import Examination
-    from shardlift.diagnosis.report import Diagnosis
+lazy from shardlift.diagnosis.examination import Examination
+lazy from shardlift.diagnosis.report import Diagnosis
+lazy from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 
 
 @deny_by_default
@@ -113,9 +109,6 @@ class DiagnosisService:
     def _prepare(
         self, ssh_access: SshAccess, arguments: Sequence[str], adoption_options: Sequence[str] = (), name: str = ""
     ) -> Examination:
-        from shardlift.diagnosis.examination import Examination  # noqa: PLC0415  (slow to import)
-        from shardlift.diagnosis.upgrade_steps import DiagnosisScope  # noqa: PLC0415
-
         scope = DiagnosisScope(arguments, adoption_options, name)
         stamp = f"{self._clock.now():%Y%m%d-%H%M%S}"
         return Examination(ssh_access, scope, stamp, self._backend.list_images(), self._settings)

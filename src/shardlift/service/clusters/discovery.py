@@ -1,7 +1,5 @@
 """Input validation and discovery results for cluster adoption."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 Hooks that can be tested without side effects are tested before they are stored.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Validation of cluster names."""
 
-from __future__ import annotations
-
 import re
 
 from shardlift.errors import UsageError

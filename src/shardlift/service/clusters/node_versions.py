@@ -1,7 +1,5 @@
 """Tracking of the versions that an adopted cluster's nodes run, which operators can change by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -85,7 +83,7 @@ class NodeVersionTracker:
             return node
         try:
             known = self._backend.get_target_image(cluster, node.image_id)
-        except (NotFoundError, UsageError):
+        except NotFoundError, UsageError:
             return replace(node, image_id=resolve_image_id(self._backend, member))
         same = (known.engine, known.version) == (member.engine, member.version)
         return node if same else replace(node, image_id=resolve_image_id(self._backend, member))

@@ -1,7 +1,5 @@
 """Simple repairs that an operator can request in the web UI while no task is running."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from shardlift.access.audit import set_audit_action

@@ -1,7 +1,5 @@
 """Spare hosts: registered machines, each in a zone, that the nodes of an adopted cluster can move to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Upgrade checks for unregistered clusters. They need only a URL and read-only credentials, and store nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
@@ -41,6 +39,7 @@ from shardlift.releases.references import add_known_releases
 from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.timing.clock import SystemClock
+lazy from shardlift.engine.clients import connect_to_cluster
 
 _NODE_DOWN_REASONS = {"NODE_LEFT", "NODE_RESTARTING"}  # Reasons that the engine gives for an unassigned shard copy.
 
@@ -81,8 +80,6 @@ async def check_cluster_by_url(
 
     Raises UsageError, NotFoundError or EngineError. Raises RefusedError if no upgrade path leads through `via`.
     """
-    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
-
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
     require_known_rules(request.ignore_rules)
     engine, name = await connect_to_cluster(access, timeout_s=settings.engine_timeout_s)

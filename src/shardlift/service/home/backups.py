@@ -4,8 +4,6 @@ A backup is a tar archive that contains the database as a SQLite file, the maste
 CLI profile.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import shutil

@@ -1,11 +1,8 @@
 """Image archives in the state directory: downloads with progress reporting, and files added by the owner."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
@@ -17,9 +14,8 @@ from shardlift.images.extras import Extras, identify_extra_file
 from shardlift.jobs.operations import Progress
 from shardlift.model import EngineKind, Image
 from shardlift.releases.references import resolve_release_reference
-
-if TYPE_CHECKING:
-    from shardlift.images.store import ImageStore
+lazy from shardlift.images.releases import fetch_published_releases, select_newer_releases
+lazy from shardlift.images.store import ImageStore
 
 # Limit concurrent pulls: each occupies a thread of the small pool that also stops and starts nodes during upgrades.
 _PULLS_MAX = 2
@@ -59,8 +55,6 @@ class ImageFiles:
         """Return the newer releases in the repository that are not among `images`, such as `opensearch:3.8.0`."""
 
         def read() -> tuple[str, ...]:
-            from shardlift.images.releases import fetch_published_releases, select_newer_releases  # noqa: PLC0415  (slow import)
-
             references = []
             for engine in EngineKind:
                 known = [image.version for image in images if image.engine is engine]
@@ -124,6 +118,4 @@ class ImageFiles:
         return await asyncio.to_thread(read)
 
     def _open_image_store(self) -> ImageStore:
-        from shardlift.images.store import ImageStore  # noqa: PLC0415  (slow to import, and commands rarely need it)
-
         return ImageStore(self._settings.images_path)

@@ -1,7 +1,5 @@
 """The CLI profile: `credentials.toml` in the state directory, which holds the first project's access key."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress
@@ -42,7 +40,7 @@ def load_profile(path: Path) -> Credentials | None:
             f"you do not have permission to read {path}",
             remedy="run the command as the owner of the file, or set SHARDLIFT_HOME",
         ) from None
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         raise UsageError(
             f"{path} has no usable [default] section",
             remedy=advise(

@@ -1,7 +1,5 @@
 """Requests to compare the query results of two versions. Each request becomes a COMPARE job."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 Every request is safe to repeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

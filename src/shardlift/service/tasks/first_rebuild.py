@@ -4,8 +4,6 @@ The rule `index_compatible` only knows that they are too old. This adds what a r
 shows all prerequisites and the one command that then works.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 
@@ -48,7 +46,7 @@ class FirstRebuildChecker:
             return tuple(findings), ()
         try:
             old, plan = await self._plan_rebuild(upgrade)
-        except (EngineError, RefusedError):
+        except EngineError, RefusedError:
             if upgrade.old_indices:  # the rule has not reported them
                 raise
             return tuple(findings), ()

@@ -3,8 +3,6 @@
 A group consists of one upgrade path per cluster. A single upgrade that starts with a snapshot is a group of one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

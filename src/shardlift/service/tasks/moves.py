@@ -3,8 +3,6 @@
 This module uses only stored cluster data. The admission checks examine the live cluster afterwards.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Admission checks for zone migrations, node replacements and restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

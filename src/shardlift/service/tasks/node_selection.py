@@ -1,7 +1,5 @@
 """Node selection by name, ID, position, wildcard pattern or zone."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Parsing of task policies from request values, such as the window "mon-fri 01:00-05:00 Europe/Berlin"."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

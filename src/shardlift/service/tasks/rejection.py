@@ -1,7 +1,5 @@
 """Requests to reject a canary, while its upgrade waits or after it has ended. The runner then reverts the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

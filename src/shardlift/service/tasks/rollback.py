@@ -1,7 +1,5 @@
 """Requests to roll back an upgrade, or to finalize it by deleting its rollback data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

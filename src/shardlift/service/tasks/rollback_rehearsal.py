@@ -1,7 +1,5 @@
 """A test start of the old version on every host, before a manual rollback stops a running cluster."""
 
-from __future__ import annotations
-
 from shardlift.errors import DriverError, RefusedError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import RollbackDriver

@@ -3,8 +3,6 @@
 Unattended jobs rely on the result, so an unknown state is never reported as REACHED.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto

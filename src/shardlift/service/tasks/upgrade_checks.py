@@ -1,7 +1,5 @@
 """Checks for a resolved upgrade, as a single task or as an upgrade path. They never modify the cluster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from shardlift.admission.admission import Admission, require_plan

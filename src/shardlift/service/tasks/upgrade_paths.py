@@ -1,7 +1,5 @@
 """Queries and control of started upgrade paths. `upgrades.py` starts them, and `jobs/hop_stages.py` runs their hops."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import dropwhile

@@ -1,7 +1,5 @@
 """Resolution of an upgrade request against the current cluster state, the first step of every check and start."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

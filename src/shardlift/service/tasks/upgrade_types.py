@@ -3,8 +3,6 @@
 Listing targets and starting an upgrade use the same functions, so every listed image is accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from shardlift.errors import UsageError

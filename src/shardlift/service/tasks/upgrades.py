@@ -5,8 +5,6 @@ one `UpgradeKind` requests that kind explicitly. Otherwise, the service chooses 
 to select the endpoint.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -143,7 +141,7 @@ class Upgrades:
             report_progress(len(done))
             return result
 
-        return tuple(await asyncio.gather(*map(check_member, clusters, requests)))
+        return tuple(await asyncio.gather(*map(check_member, clusters, requests, strict=True)))
 
     async def _prepare_for_preflight_checks(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
         """Prepare an upgrade for the checks that run before it starts.

@@ -1,7 +1,5 @@
 """The Alembic environment, which runs migrations on the connection that `store.schema` provides."""
 
-from __future__ import annotations
-
 from alembic import context
 
 from shardlift.store.tables import metadata

@@ -1,7 +1,5 @@
 """Summaries of a task that is making progress."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from shardlift.model import StepRow, StepStatus, SubStep

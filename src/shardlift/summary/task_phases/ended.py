@@ -1,7 +1,5 @@
 """Summaries of a task that has succeeded, failed, or been aborted or undone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from shardlift.hosts.kinds import get_cluster_type

@@ -1,7 +1,5 @@
 """The parts that the summaries of all task phases share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Summaries of a task that is waiting for an event or an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 

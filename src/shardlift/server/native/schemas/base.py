@@ -1,7 +1,5 @@
 """Base classes and field types shared by the native API's request and response models."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime
 from typing import Annotated, Any, Literal, Self

@@ -1,7 +1,5 @@
 """Response models for findings, plans, checks and upgrade paths."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal

@@ -1,7 +1,5 @@
 """Response models for clusters, nodes and snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Literal, Self
 

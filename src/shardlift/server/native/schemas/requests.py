@@ -1,7 +1,5 @@
 """Request bodies for upgrades and task policies."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from functools import cached_property
 from typing import Annotated, Literal
@@ -143,7 +141,8 @@ class RuleOptionsBody(RequestBody):
         values = self.model_dump(include=names)
         if upgrade_type := values.get("upgrade_type"):
             values["upgrade_type"] = UPGRADE_TYPES[upgrade_type]
-        return UpgradeRequest(cluster_id, **values | {"via": tuple(values.get("via", ()))})
+        values["via"] = tuple(values.get("via", ()))
+        return UpgradeRequest(cluster_id, **values)
 
 
 class UpgradeOptionsBody(RuleOptionsBody):

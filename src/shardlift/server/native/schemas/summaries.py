@@ -1,7 +1,5 @@
 """Response models for summaries."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import BeforeValidator, Field

@@ -1,7 +1,5 @@
 """Response models for tasks, their sub-steps, and running upgrade paths."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

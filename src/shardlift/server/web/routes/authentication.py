@@ -1,7 +1,5 @@
 """Web UI routes for signing in and out, and for static assets."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from urllib.parse import urlencode
@@ -155,6 +153,8 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
     If this would switch the browser to a different user, prompt for confirmation first.
     """
     require_allowed_host(request)
+    if request.method == "HEAD":  # a link scanner must not use up the link
+        return Response()
     current = await _find_current_visitor(request)
     incoming = await get_app_service(request).sessions.find_user_by_sign_in_link(link)
     if current is not None and incoming is not None and _needs_user_switch_confirmation(current.user, incoming):

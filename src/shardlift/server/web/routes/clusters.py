@@ -1,7 +1,5 @@
 """Web UI routes for one cluster: status, repairs, upgrade path, snapshots, index rebuilds and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace

@@ -3,8 +3,6 @@
 These pages never display the values contained in the cluster's documents or queries.
 """
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 

@@ -3,8 +3,6 @@
 An upgrade group has the same ID as the check that preceded it, so the same URL shows the check and then the upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A progress page redirects to the result when its operation succeeds. The operati
 server process that started them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import cast

@@ -1,7 +1,5 @@
 """Web UI routes for the help page and the bundled manual."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from functools import cache

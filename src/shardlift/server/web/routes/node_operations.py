@@ -3,8 +3,6 @@
 For each operation, the user fills in a form, runs a check, and then starts the task.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping
 from dataclasses import replace

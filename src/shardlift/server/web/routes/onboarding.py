@@ -1,7 +1,5 @@
 """Web UI routes for adding a cluster: checking it by URL, adopting it, or creating a simulated one."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools
@@ -10,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
@@ -36,8 +34,7 @@ from shardlift.summary import check_summary, state_loader
 from shardlift.summary.data import Summary, SummaryState
 from shardlift.summary.wording import format_engine_version, join_text, text
 from shardlift.tls.pem import convert_to_pem
-
-T = TypeVar("T")
+lazy from shardlift.engine.clients import connect_to_cluster
 
 router = APIRouter()
 
@@ -137,7 +134,7 @@ def _parse_connection_settings(form: Form) -> Access:
     )
 
 
-def _parse_field(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
+def _parse_field[T](form: Form, name: str, parse: Callable[[str], T]) -> T | None:
     try:
         return parse(form[name]) if form[name] else None
     except InvalidValueError as error:
@@ -150,8 +147,6 @@ def _parse_field(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
 @authorize_as(check_cluster_by_url)
 async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     """Check whether the cluster can be upgraded to the latest release, without changing or storing anything."""
-    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import)
-
     form = _merge_form_with_draft(visit)
     service = visit.service
     if form["compose"]:  # only an adopted project can be checked

@@ -1,7 +1,5 @@
 """Web UI routes for the cluster list and the wall display."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from fastapi import APIRouter

@@ -1,7 +1,5 @@
 """Web UI routes for the audit log, and for releases and their files."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from fastapi import APIRouter

@@ -1,7 +1,5 @@
 """Web UI routes for rolling back or finalizing an upgrade, each with a page that explains the consequences."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from fastapi import APIRouter

@@ -1,7 +1,5 @@
 """Web UI routes for creating, listing and revoking read-only shared links."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Web UI routes for one task: its status, nodes, history, report and operator actions."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import suppress
 from functools import partial

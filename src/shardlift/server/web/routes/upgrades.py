@@ -1,7 +1,5 @@
 """Web UI routes for checking, planning and starting an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

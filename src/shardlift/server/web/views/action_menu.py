@@ -1,7 +1,5 @@
 """The menu of secondary actions for a task or an upgrade path, each with a description of its effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

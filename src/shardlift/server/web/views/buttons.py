@@ -1,7 +1,5 @@
 """Action buttons on the main status card."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """View models for a cluster's node table, and for the table that compares the canary with the old nodes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

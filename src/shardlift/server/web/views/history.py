@@ -1,7 +1,5 @@
 """View models for a task's history and policy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime

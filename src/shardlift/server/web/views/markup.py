@@ -2,8 +2,6 @@
 
 # ruff: noqa: S704  # all templates are our own, and escape their inputs
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The progress chart of a task: a timeline bar per node, or a grid of squares if there are many nodes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """View model for the cluster list. Clusters that need attention come first, and healthy ones are grouped."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Chart geometry. All positions are percentages of a shared time axis, so a chart fits any width."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Create the initial schema of version 0.1.0."""
 
-from __future__ import annotations
-
 from alembic import op
 from sqlalchemy import (
     JSON,

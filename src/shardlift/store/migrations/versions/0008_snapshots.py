@@ -1,7 +1,5 @@
 """Add per-cluster snapshot settings and snapshot notes."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add the administrator flag to access keys."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add connection settings and node URLs for adopted clusters."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

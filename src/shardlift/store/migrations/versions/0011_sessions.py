@@ -1,7 +1,5 @@
 """Add web UI sessions and sign-in links."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

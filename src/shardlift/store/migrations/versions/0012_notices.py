@@ -1,7 +1,5 @@
 """Add a table of task notifications, so that each is sent only once across restarts."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add the cluster site, which determines the processes that can reach its hosts."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

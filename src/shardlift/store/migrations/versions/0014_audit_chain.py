@@ -1,7 +1,5 @@
 """Add the audit log's hash chain and export positions."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Record when a task last copied data, so that other processes can detect a stall."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Allow nodes of adopted clusters to share an address, because private networks can overlap."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add task time series for the web UI's charts, and dependencies between upgrade paths."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

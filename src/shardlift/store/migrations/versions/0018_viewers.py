@@ -1,7 +1,5 @@
 """Add read-only keys, and record the account and link of each session."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Replace routes with jobs, and track tasks whose hosts are not yet prepared."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

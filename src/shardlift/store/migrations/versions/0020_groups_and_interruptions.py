@@ -1,7 +1,5 @@
 """Add job groups, and the history of task failures and waits."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add columns for rollback data and canary rejection."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

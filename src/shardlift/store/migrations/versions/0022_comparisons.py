@@ -1,7 +1,5 @@
 """Add columns for jobs that compare the query results of two versions."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

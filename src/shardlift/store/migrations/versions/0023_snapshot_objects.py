@@ -1,7 +1,5 @@
 """Add a table for the templates, pipelines, scripts, policies and aliases saved with each snapshot."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

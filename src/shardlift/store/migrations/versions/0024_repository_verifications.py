@@ -1,7 +1,5 @@
 """Add a column for snapshot repository verification results."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

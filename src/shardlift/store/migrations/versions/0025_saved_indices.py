@@ -1,7 +1,5 @@
 """Add a table for the documents of system indices that are being rebuilt."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

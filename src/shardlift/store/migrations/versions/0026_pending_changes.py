@@ -1,7 +1,5 @@
 """Add a table for the requests that a cluster has not answered yet."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

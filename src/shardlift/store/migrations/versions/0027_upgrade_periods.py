@@ -1,7 +1,5 @@
 """Add a column for the periods in which a cluster ran two versions."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add a column for the time at which a task's latest wait ended."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

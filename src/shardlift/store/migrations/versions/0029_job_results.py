@@ -1,7 +1,5 @@
 """Add a column for the results of a job's index rebuilds."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """Add a table for the snapshots that operators request while a canary waits."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

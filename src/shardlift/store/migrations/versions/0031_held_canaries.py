@@ -1,7 +1,5 @@
 """Record the canary that stays excluded from allocation. Until now, only an unfinished rejection had one."""
 
-from __future__ import annotations
-
 import json
 
 import sqlalchemy as sa

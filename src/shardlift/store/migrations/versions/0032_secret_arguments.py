@@ -3,8 +3,6 @@
 Host commands move to their own table. `HostCommandStore.encrypt_migrated` then encrypts them.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections import defaultdict
