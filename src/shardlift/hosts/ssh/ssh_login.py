@@ -108,11 +108,9 @@ class ConnectionConfig:
             get_option("GlobalKnownHostsFile") or _GLOBAL_FILES
         )
         options["known_hosts"] = known = _load_known_hosts(known_files)
-        trusted, ca_keys, *_ = known.match(resolved.host_key_alias or resolved.host, "", resolved.port)
+        _, ca_keys, *_ = known.match(resolved.host_key_alias or resolved.host, "", resolved.port)
         if not ca_keys and not get_option("HostKeyAlgorithms"):
-            # Prefer the known key types, but allow all of them: a reinstalled host may use a different type.
-            types = {kind.decode() for key in trusted for kind in key.sig_algorithms}
-            options["server_host_key_algs"] = sorted(_KEY_TYPES, key=lambda kind: kind not in types)
+            options["server_host_key_algs"] = _KEY_TYPES  # in the order of OpenSSH, which then shows the same key
         if get_option("IdentityFile"):  # asyncssh fails if one is missing; OpenSSH does not
             options |= {
                 "client_keys": [*filter_existing_files(get_option("IdentityFile"))],
@@ -148,10 +146,26 @@ class ConnectionConfig:
             )
         except asyncssh.HostKeyNotVerifiable as error:
             raise self._build_host_key_error(client.rejected_key, error.reason) from None
+        except asyncssh.KeyExchangeFailed as error:
+            if key := await self._fetch_untrusted_key(tunnel):
+                raise self._build_host_key_error(key, error.reason) from None
+            raise
         except asyncssh.PermissionDenied:
             raise self._build_auth_error() from None
         finally:
             client.close_agent()
+
+    async def _fetch_untrusted_key(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHKey | None:
+        """Return the host's key, unless it is trusted.
+
+        asyncssh offers only the types of the known keys, but a reinstalled host may use a different type.
+        """
+        resolved = self.resolved
+        names = {"host", "port", "config", "server_host_key_algs"}
+        options = {name: value for name, value in self.options.items() if name in names}
+        key = await asyncssh.get_server_host_key(**options, tunnel=tunnel)
+        trusted, *_ = self.options["known_hosts"].match(resolved.host_key_alias or resolved.host, "", resolved.port)
+        return None if key in trusted else key
 
     def _build_host_key_error(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
         host = self.destination.host
