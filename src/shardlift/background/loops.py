@@ -4,6 +4,7 @@ A server runs all loops. The emulator, the CLI and fault injection trials each r
 """
 
 import asyncio
+import tomllib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -115,6 +116,7 @@ def import_slow_libraries() -> None:
         "simulator.clusters_backend",
     ):
         import_module(f"shardlift.{module}")
+    tomllib.loads("at = 00:00:00")  # it imports its parser for times on first use
     resources.files("shardlift")  # the first resource lookup also triggers imports
 
 

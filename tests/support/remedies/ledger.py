@@ -291,9 +291,6 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "addresses.parse_fingerprint": VerifiedRemedy(1, f"{_SHELL}test_openssl_fingerprint_output_is_parsed"),
     "audit_export._append_to_file": VerifiedRemedy(1, f"{_SHELL}test_remedy_fixes_audit_directory_permissions"),
     "encryption._reload_keys": VerifiedRemedy(1, f"{_SHELL}test_remedy_fixes_master_key_permissions"),
-    "untrusted_dirs.remove_tree": VerifiedRemedy(
-        1, "real/test_attack_engine_user.py::test_deeply_nested_directories_are_deleted_or_reported"
-    ),
     "pem._convert_der": VerifiedRemedy(1, f"{_SHELL}test_remedy_converts_pkcs12_file_to_pem"),
     "sqlite_schema._format_restore_command": VerifiedRemedy(
         1, "unit/store/test_older_schema.py::test_migration_saves_backup_and_prints_restore_command"

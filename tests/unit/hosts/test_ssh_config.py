@@ -76,5 +76,5 @@ async def test_parsed_config_matches_openssh(tmp_path: Path, text: str) -> None:
         host="node-1", config=[convert_for_asyncssh(str(file), tmp_path / "copies")], client_keys=None, known_hosts=None
     )
     assert (actual.username, str(actual.port)) == (expected["user"], expected["port"])
-    assert actual.config.get("ProxyCommand") == expected.get("proxycommand")
-    assert str(actual.config.get("ServerAliveInterval", 0)) == expected["serveraliveinterval"]
+    assert (actual.proxy_command or []) == expected.get("proxycommand", "").split()
+    assert actual.config.get("ServerAliveInterval", 0) == int(expected["serveraliveinterval"])
