@@ -2,8 +2,10 @@
 
 import re
 import tomllib
-from functools import cache
+from itertools import pairwise
 from pathlib import Path
+
+lazy from markdown_it import MarkdownIt
 
 from shardlift.errors import NotFoundError
 from shardlift.messages.remedy import advise
@@ -11,7 +13,6 @@ from shardlift.messages.remedy import advise
 _PACKAGE = Path(__file__).parent
 _DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
 _PATH_PREFIX = re.compile(r"^(?:\.\./)*(?:docs/)?")
-_HEADING = re.compile(r"(#+) (.+)")
 _COMMENT = re.compile(r"^ *<!--.*--> *$\n*", re.MULTILINE)  # markers for tests and generators
 
 
@@ -29,28 +30,13 @@ def load_table_of_contents(pages: dict[str, str]) -> dict[str, dict[str, str]]:
 
 
 def parse_title(text: str) -> str:
-    return parse_headings(text)[0][2]
-
-
-@cache
-def _load_aliases() -> dict[str, str]:
-    return tomllib.loads((_DIRECTORY / "aliases.toml").read_text("utf-8"))
+    return text.partition("\n")[0].removeprefix("# ")
 
 
 def resolve_page(page: str) -> tuple[str, str]:
-    """Return the current name of a page, and the section named after `#`, which may be empty.
-
-    `page` may be an earlier name, or a path such as `docs/hosts.md`.
-    """
+    """Return the name of a page, and the section after `#`, if any. `page` may be a path such as `docs/hosts.md`."""
     path, _, section = page.partition("#")
-    name = _PATH_PREFIX.sub("", path).removesuffix(".md").replace("CHANGELOG", "changelog")
-    aliases = _load_aliases()
-    if target := aliases.get(f"{name}#{section}"):
-        return resolve_page(target)
-    if target := aliases.get(name):
-        new_name, _, default_section = target.partition("#")
-        return resolve_page(f"{new_name}#{section or default_section}")
-    return name, section
+    return _PATH_PREFIX.sub("", path).removesuffix(".md").replace("CHANGELOG", "changelog"), section
 
 
 def get_manual_text(known: dict[str, str], page: str) -> str:
@@ -76,14 +62,12 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
 
 def parse_headings(text: str) -> list[tuple[int, int, str]]:
     """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
-    headings = []
-    code = False
-    for number, line in enumerate(text.splitlines()):
-        code ^= line.lstrip().startswith("```")
-        match = None if code else _HEADING.match(line)
-        if match:
-            headings.append((number, len(match[1]), match[2].strip()))
-    return headings
+    tokens = MarkdownIt().disable("inline").parse(text)
+    return [
+        (token.map[0], len(token.markup), title.content)
+        for token, title in pairwise(tokens)
+        if token.type == "heading_open" and token.map
+    ]
 
 
 def make_heading_anchor(title: str) -> str:

@@ -12,8 +12,8 @@ lazy from alembic.util import CommandError
 _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
-# The schema of the first release. Only development builds wrote earlier ones.
-_FIRST_RELEASED_REVISION = "0030"
+# The last schema that has manual steps in docs/updating.md.
+_LAST_REVISION_WITH_STEPS = "0030"
 _log = structlog.get_logger(__name__)
 
 
@@ -27,12 +27,12 @@ def get_latest_revision() -> str:
 
 
 def warn_about_development_build(old_revision: str) -> None:
-    """Refer to the manual steps if a development build wrote the migrated database. A new one has no revision."""
-    if "" < old_revision < _FIRST_RELEASED_REVISION:
+    """Refer to the manual steps for the schema of a migrated database. A new one has no revision."""
+    if "" < old_revision <= _LAST_REVISION_WITH_STEPS:
         _log.warning(
             "update_needs_manual_steps",
-            reason="the database is from a development build, and such builds could lose data in an index rebuild",
-            remedy=f"follow the steps for schema {old_revision} in `shardlift docs development-builds`",
+            reason="the database is from a build that could lose data in an index rebuild",
+            remedy=f"follow the steps for schema {old_revision} in `shardlift docs updating#steps-for-older-schemas`",
         )
 
 

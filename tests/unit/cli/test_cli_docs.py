@@ -22,9 +22,7 @@ def test_page_list_has_every_page_in_the_topics_of_the_readme(shardlift) -> None
     ]
     *blocks, _hint = map(str.splitlines, shardlift("docs")[1].strip().split("\n\n"))
     listed = [(topic, [line.split()[0] for line in lines]) for topic, *lines in blocks]
-    # New users do not need that page, so README omits it.
-    for_new_users = [(topic, [name for name in names if name != "development-builds"]) for topic, names in listed]
-    assert for_new_users == expected, "update docs/contents.toml"
+    assert listed == expected, "update docs/contents.toml"
     assert sorted(name for _, names in listed for name in names) == list_operator_pages()
 
 

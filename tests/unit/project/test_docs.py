@@ -3,7 +3,6 @@
 import fnmatch
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -101,18 +100,22 @@ def test_command_reference_lists_every_visible_option(reference: Any):
         assert options - {"--json"} <= set(re.findall(r"--[\w-]+", section)), name
 
 
-def test_only_development_builds_page_mentions_earlier_builds():
-    pages = {name: text for name, text in load_manual_pages().items() if name != "changelog"}
-    assert [name for name, text in pages.items() if any(build in text for build in STATE_DIR_ARCHIVES)] == [
-        "development-builds"
-    ]
+def test_manual_mentions_no_earlier_builds():
+    pages = {
+        name: text for name, text in load_manual_pages().items() if not name.startswith(("changelog", "advisories/"))
+    }
+    assert [name for name, text in pages.items() if any(build in text for build in STATE_DIR_ARCHIVES)] == []
 
 
 def test_every_page_is_listed_for_its_audience():
     for index, directory in ((ROOT / "README.md", "docs"), (ROOT / "docs/dev/README.md", "docs/dev")):
         linked = {index.parent / to for to in re.findall(r"\]\(([^)#]+)", index.read_text("utf-8"))}
-        assert set((ROOT / directory).glob("*.md")) - linked <= {index, ROOT / "docs/development-builds.md"}
-    assert "(development-builds.md)" in (ROOT / "docs/updating.md").read_text("utf-8"), "new users do not need it"
+        assert set((ROOT / directory).glob("*.md")) - linked <= {index}
+
+
+def test_changelog_links_to_every_advisory():
+    linked = re.findall(r"\(docs/advisories/([^)#]+)", (ROOT / "CHANGELOG.md").read_text("utf-8"))
+    assert set(linked) == {path.name for path in (ROOT / "docs/advisories").iterdir()}
 
 
 def test_every_strategy_and_sub_step_is_documented():
@@ -215,23 +218,11 @@ def test_docs_pages_referenced_in_source_exist():
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
             referenced |= {fragment.split("`")[0] for fragment in path.read_text("utf-8").split("`shardlift docs ")[1:]}
     assert len(referenced) > 5
-    for page in referenced - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
+    for page in referenced - {"PAGE"}:
         get_manual_text(known, page)
     for path in (*(ROOT / "src").rglob("*.py"), *(ROOT / "trials").rglob("*.py")):
         for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):
             assert (ROOT / "docs" / name).exists(), (path, name)
-
-
-def test_page_and_section_names_of_earlier_builds_still_work():
-    known = load_manual_pages()
-    for name in (ROOT / "tests/data/manual_names.txt").read_text("utf-8").split():
-        assert get_manual_text(known, name).startswith("#"), name
-
-
-def test_old_name_of_merged_docs_page_resolves_to_its_new_section():
-    known = load_manual_pages()
-    assert get_manual_text(known, "docs/audit.md") == get_manual_text(known, "security#audit-log")
-    assert get_manual_text(known, "several-servers#takeover") == get_manual_text(known, "production#failover")
 
 
 def test_commands_suggested_for_waiting_tasks_exist(commands: dict[str, set[str]]):

@@ -28,14 +28,7 @@ async def test_manual_has_no_broken_links_or_anchors(world: ApiProject) -> None:
             assert (page or url) in shown
 
 
-async def test_moved_page_keeps_its_url_and_its_links(world: ApiProject) -> None:
-    browser = await sign_in_with_token(world.api, world.credentials.token)
-
-    assert 'href="/help/dev/decisions/jobs"' in (await browser.get("/help/decisions/README")).text
-    assert 'id="failover"' in (await browser.get("/help/several-servers")).text
-
-
-@pytest.mark.parametrize("name", ["none", "..%2FCONTRIBUTING", "%2Fetc%2Fpasswd", "aliases.toml"])
+@pytest.mark.parametrize("name", ["none", "..%2FCONTRIBUTING", "%2Fetc%2Fpasswd", "contents.toml"])
 async def test_help_route_serves_only_manual_pages(world: ApiProject, name: str) -> None:
     assert (
         await (await sign_in_with_token(world.api, world.credentials.token)).get(f"/help/{name}")

@@ -1,4 +1,4 @@
-"""Tests that a migration refers to the steps for development builds once, and only if such a build wrote the data."""
+"""Tests that a migration refers to the manual steps once, and only if the old schema has any."""
 
 import re
 from pathlib import Path
@@ -7,14 +7,14 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 from structlog.testing import capture_logs
 
-from shardlift.manual import load_manual_pages
+from shardlift.manual import get_manual_text, load_manual_pages
 from shardlift.store import postgresql, schema
 from tests.support.databases.old_state_dirs import unpack_state_dir
 from tests.support.databases.postgresql import get_shared_server
 
 pytestmark = pytest.mark.slow
 
-PAGE = "development-builds"
+PAGE = "updating#steps-for-older-schemas"
 SCHEMAS = {
     "55dc6a5": "0007",
     "5a164b9": "0016",
@@ -24,6 +24,7 @@ SCHEMAS = {
     "d123409e": "0025",
     "3c2dd91d": "0025",
     "eb35e7c6": "0028",
+    "7dba942f": "0030",
 }
 
 
@@ -36,16 +37,15 @@ def test_sqlite_migration_refers_to_steps_once(shardlift, fast_home: Path, commi
     unpack_state_dir(commit, fast_home)
     code, _, err = shardlift("project", "list", "--json")
     assert (code, list_reported_schemas(err)) == (0, [revision])
-    assert f"These steps apply to schema {revision}" in shardlift("docs", PAGE)[1]
     assert PAGE not in shardlift("project", "list")[2]
 
 
 def test_every_schema_with_manual_steps_gets_the_warning() -> None:
-    revisions = re.findall(r"schema (\d{4})", load_manual_pages()[PAGE])
+    revisions = re.findall(r"Schema (\d{4})", get_manual_text(load_manual_pages(), PAGE))
     with capture_logs() as logs:
         for revision in revisions:
             schema.warn_about_development_build(revision)
-    assert "0028" in revisions
+    assert "0030" in revisions
     assert list_reported_schemas(logs) == revisions
 
 
@@ -63,7 +63,7 @@ def test_restored_backup_refers_to_steps(shardlift, fast_home: Path, tmp_path: P
     assert (code, list_reported_schemas(err)) == (0, ["0023"])
 
 
-@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0029", ["0029"]), ("0030", [])])
+@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0030", ["0030"]), ("0031", [])])
 def test_postgresql_migration_refers_to_steps_once(revision: str | None, expected: list[str]) -> None:
     url = get_shared_server().create_database("template0")
     if revision:
