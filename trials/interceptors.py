@@ -4,7 +4,7 @@ It can make a call fail, or kill the calling process before or after the call.
 """
 
 import random
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import DriverError, EngineError
@@ -12,13 +12,18 @@ from trials.invariants import Invariants
 from trials.process import KilledError, SimulatedProcess
 from trials.scenario import Rest
 
-if TYPE_CHECKING:
-    from trials.blocked_stops import StopBlocker
-
 _TIMEOUT_S = 10.0
 _BUSY = 429
 _UNAVAILABLE = 503
 _HOST = "host."
+
+
+class StopHooks(Protocol):
+    """Callbacks around the stop of a node, which can raise to simulate a lost connection."""
+
+    def before_connection(self, name: str) -> None: ...
+
+    def after_stop(self, name: str) -> None: ...
 
 
 class TrialInterceptor:
@@ -30,7 +35,7 @@ class TrialInterceptor:
         self._rng = dice
         self._failure_rates = rest
         self.busy_until_s = 0.0
-        self.stop_blocker: StopBlocker | None = None
+        self.stop_blocker: StopHooks | None = None
         self._response_lost = False
 
     async def before_call(self, call: str, where: str, *, effect: bool) -> None:

@@ -70,7 +70,7 @@ def list_changed_defaults(
     the settings of remote clusters, whose defaults no node reports.
     """
     differing = {change.setting: change for change in diff_defaults(old, new)}
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     noticeable = []
     for entry in load_reviewed_defaults():
         known = entry.find_change((oldest.engine, oldest.version), (target.engine, target.version))

@@ -5,7 +5,7 @@ healthy.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -394,6 +394,11 @@ class RollbackBackups:
     is_estimated: bool = False
 
 
+def find_oldest_node(nodes: Iterable[ObservedNode]) -> ObservedNode:
+    """Return a node with the oldest release, which limits what the cluster can do."""
+    return min(nodes, key=lambda node: node.release)
+
+
 @dataclass(frozen=True)
 class Observation:
     """The state of a cluster at a point in time, including hidden, system and closed indices.
@@ -451,6 +456,10 @@ class Observation:
     def members(self) -> Mapping[str, ObservedNode]:
         """The responding nodes, by name."""
         return {node.name: node for node in self.nodes}
+
+    @property
+    def oldest_node(self) -> ObservedNode:
+        return find_oldest_node(self.nodes)
 
     @cached_property
     def copies_by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:

@@ -1,4 +1,7 @@
-"""The order of versions across both engines."""
+"""The order of versions across both engines.
+
+Snapshots and stored plans have a version without its engine. The supported majors of the two engines do not overlap.
+"""
 
 from shardlift.model.image import EngineKind, Version
 

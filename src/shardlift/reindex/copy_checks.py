@@ -51,7 +51,7 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
 
 async def fetch_ism_check(engine: Engine, observation: Observation) -> IsmTakeoverCheck:
     """Read the ISM policies, if the cluster has ever had one."""
-    kind = min(observation.nodes, key=lambda node: node.release).engine
+    kind = observation.oldest_node.engine
     if all(index.name != ISM_CONFIG_INDEX for index in observation.indices):
         return IsmTakeoverCheck(kind, {})
     if kind is not EngineKind.OPENSEARCH:

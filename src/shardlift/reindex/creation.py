@@ -42,7 +42,7 @@ async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: R
     observation = await _observe_with_room(requests, rebuild.index)
     await _require_harmless_name(requests, rebuild.index, name, observation)
     old, objects = await _leave_series(requests, rebuild, observation)
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     definition = convert_definition(build_replacement_index(old, name), oldest.engine, oldest.version)
     definition = keep_shard_routing(definition, objects.indices.get(old.name, IndexLinks()))
     marker = replace(get_rebuild_marker(definition).assign(owner), policy=asdict(plan_policy_handover(old, objects)))
@@ -85,7 +85,7 @@ def _find_disk_obstacle(observation: Observation, index: str) -> CopyObstacle | 
 
 async def _require_harmless_name(requests: RebuildRequests, old: str, new: str, observation: Observation) -> None:
     """Raise RefusedError if a plugin would treat the copy differently. The job's plan can be hours old."""
-    engine = min(observation.nodes, key=lambda node: node.release).engine
+    engine = observation.oldest_node.engine
     if engine is EngineKind.OPENSEARCH and is_plugin_index_name(old):
         raise_if_obstructed(old, build_plugin_index_obstacle(engine))
     ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation))

@@ -71,7 +71,7 @@ async def find_old_indices(
                     image.reference,
                 ),
             )
-        oldest = min(observation.nodes, key=lambda node: node.release)
+        oldest = observation.oldest_node
         is_elasticsearch = oldest.engine is EngineKind.ELASTICSEARCH
         roles = await engine.indices.fetch_roles() if old and is_elasticsearch else IndexRoles()
         objects = await engine.objects.read_metadata() if old else None

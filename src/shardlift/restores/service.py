@@ -25,6 +25,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
 from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.observation import find_oldest_node
 from shardlift.model.restore import (
     NO_INDICES,
     IndexRestore,
@@ -414,7 +415,7 @@ async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedR
         repository = await _get_shared_repository(engine, snapshot, source, target)
     contents = await engine.restores.fetch_contents(repository, snapshot.name)
     existing_names = await engine.restores.list_names()
-    oldest = min(nodes, key=lambda node: node.release)
+    oldest = find_oldest_node(nodes)
     has_streams = NameKind.DATA_STREAM in existing_names.values()
     streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
     features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY

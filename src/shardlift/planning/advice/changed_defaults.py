@@ -33,7 +33,7 @@ def advise_keeping_defaults(
     if not kept:
         remedy = "check whether this affects your cluster, because the old default cannot be restored"
         return DefaultsAdvice(remedy, Timing.BEFORE)
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     existing = [entry for entry in kept if entry.old is not None]
     added = [entry for entry in kept if entry.old is None]
     sentences = ["keep only the old defaults that you depend on"]

@@ -8,7 +8,7 @@ from functools import cached_property
 
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import EngineKind, Image, Observation, ObservedIndex, ObservedNode
+from shardlift.model import EngineKind, Image, Observation, ObservedIndex
 from shardlift.model.reindexing import TASKS_INDEX
 from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.advice.system_indices import (
@@ -37,10 +37,6 @@ class OldIndices:
     secured: bool
 
     @cached_property
-    def _oldest(self) -> ObservedNode:
-        return min(self.observation.nodes, key=lambda node: node.release)
-
-    @cached_property
     def all(self) -> tuple[ObservedIndex, ...]:
         return list_incompatible_indices(self.observation, self.image)
 
@@ -52,7 +48,7 @@ class OldIndices:
     @cached_property
     def plugin_indices(self) -> frozenset[str]:
         """The indices that need --system-indices. Without it, a rebuild would refuse them."""
-        if self._oldest.engine is not EngineKind.OPENSEARCH:
+        if self.observation.oldest_node.engine is not EngineKind.OPENSEARCH:
             return frozenset()
         return frozenset(
             index.name for index in self.rebuildable if is_plugin_index(index) and index.name != TASKS_INDEX
@@ -60,8 +56,8 @@ class OldIndices:
 
     def advise_manual_migration(self, index: ObservedIndex) -> str:
         """Return the remedy for an index that only the engine or Kibana can migrate, or an empty string."""
-        is_disposable = is_disposable_index(index, self._oldest, secured=self.secured)
-        if is_system_index(index) and not (is_disposable or can_rebuild_in_place(index, self._oldest)):
+        is_disposable = is_disposable_index(index, self.observation.oldest_node, secured=self.secured)
+        if is_system_index(index) and not (is_disposable or can_rebuild_in_place(index, self.observation.oldest_node)):
             return describe_system_index_rebuild(index, self.observation)
         return UPGRADE_ASSISTANT if is_stack_index(index, self.image) else ""
 
@@ -84,7 +80,7 @@ class OldIndices:
         """The other remedies, each starting with "; or". They never apply to a plugin's index."""
         ordinary = [index for index in self.rebuildable if not is_plugin_index(index)]
         if len(ordinary) == 1:
-            write_block = advise_write_block(ordinary[0], self.image, self._oldest.version)
+            write_block = advise_write_block(ordinary[0], self.image, self.observation.oldest_node.version)
             options = [write_block, format_index_deletion(ordinary[0].name)]
         else:
             options = ["delete those of your own indices that you no longer need" if ordinary else ""]

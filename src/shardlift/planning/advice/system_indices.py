@@ -62,7 +62,7 @@ def can_rebuild_in_place(index: ObservedIndex, oldest: ObservedNode) -> bool:
 
 def describe_system_index_rebuild(index: ObservedIndex, observation: Observation) -> str:
     """Return instructions for rebuilding a system index that is too old for the target version."""
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     if can_rebuild_in_place(index, oldest):
         return "rebuild it with the option --system-indices, which requires the admin certificate"
     if index.name.startswith(SECURITY_INDEX):

@@ -50,7 +50,7 @@ class RebuildCheck:
     """The checks for rebuilding indices of the observed cluster, so that `image` can open them."""
 
     def __init__(self, observation: Observation, image: Image) -> None:
-        self.oldest = min(observation.nodes, key=lambda node: node.release)
+        self.oldest = observation.oldest_node
         self._observation = observation
         self._image = image
         self._copies: dict[str, list[ShardCopy]] = {}

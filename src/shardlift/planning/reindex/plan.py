@@ -53,7 +53,7 @@ def list_incompatible_indices(observation: Observation, image: Image) -> tuple[O
 
 def find_rebuild_problem(observation: Observation, image: Image) -> str | None:
     """Return the reason why rebuilding indices on the current version is impossible or useless, or None."""
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
         return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
     return find_index_version_problem(image.engine, oldest.engine, oldest.version, image.version)
@@ -133,7 +133,7 @@ def find_lifecycle_obstacle(
     obstacle = find_policy_obstacle(old.name, objects, now_ms, rolls_over=needs_rollover)
     if obstacle is not None or decision.refusal is None:  # the advice to roll over must not lead to a deletion
         return obstacle
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     is_known = "index.number_of_shards" in old.settings  # a forecast has only a part of the definition
     definition = convert_definition(copy_definition(old, old.name), oldest.engine, oldest.version)
     return build_series_obstacle(old, decision.refusal, definition if is_known else None)

@@ -12,6 +12,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import ClusterSettings, EngineKind, ObservedNode, ObservedSnapshot, Version
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.disk import get_high_watermark_headroom, is_disk_threshold_enabled
+from shardlift.model.observation import find_oldest_node
 from shardlift.model.restore import NO_INDICES, NameKind, RestoreOptions, SnapshotContents
 from shardlift.model.upgrade_periods import can_restore
 from shardlift.model.values.renaming import RenamePattern
@@ -265,7 +266,7 @@ def check_snapshot_version(snapshot: ObservedSnapshot, cluster: str, nodes: Sequ
     A snapshot from an upgrade is not refused, because the indices that stayed on old nodes can be restored.
     """
     require_compatible_snapshot(snapshot, cluster, nodes)
-    oldest = min(nodes, key=lambda node: node.release).version
+    oldest = find_oldest_node(nodes).version
     if can_restore(oldest, snapshot):
         return []
     reason = f"it was taken during the upgrade to {snapshot.required_version}"
@@ -276,7 +277,7 @@ def require_compatible_snapshot(snapshot: ObservedSnapshot, cluster: str, nodes:
     """Raise RefusedError if a node is older than the snapshot, or runs an engine that cannot read it."""
     with suppress(ValueError):  # some releases report no version, so leave the check to the engine
         version = Version.parse(snapshot.version)
-        oldest = min(nodes, key=lambda node: node.release)
+        oldest = find_oldest_node(nodes)
         engine = EngineKind.ELASTICSEARCH if version.major >= _FIRST_ELASTICSEARCH else EngineKind.OPENSEARCH
         forked = engine is EngineKind.ELASTICSEARCH and version <= _FORK
         if version > oldest.version if engine is oldest.engine else not forked:

@@ -31,7 +31,7 @@ def _can_compare_defaults(rule_input: RuleInput) -> bool:
     observation, target = rule_input.observation, rule_input.image
     if observation.readiness is None or not (observation.readiness.hosts or observation.readiness.unknown_settings):
         return False
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     return find_upgrade_problem(oldest.engine, oldest.version, target.engine, target.version) is None
 
 
@@ -47,7 +47,7 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     It covers the engine's core settings. `shardlift compare` also lists minor changes, and those of plugins.
     """
     observation, target = rule_input.observation, rule_input.image
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     changes = {
         change: entry
         for entry in load_reviewed_defaults()

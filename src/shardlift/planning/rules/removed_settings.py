@@ -109,7 +109,7 @@ def _iter_removed_settings(
     rule_input: RuleInput, users: Mapping[str, list[str]]
 ) -> Iterator[tuple[str, list[str], RemovedSetting]]:
     """Yield the settings that the oldest node supports and the target version does not."""
-    oldest = min(rule_input.observation.nodes, key=lambda node: node.release)
+    oldest = rule_input.observation.oldest_node
     removed_by_key = {
         key: removed
         for key in users

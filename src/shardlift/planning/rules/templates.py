@@ -29,7 +29,7 @@ def check_templates(rule_input: RuleInput, templates: Sequence[TemplateDefinitio
     keeps the corrections for the earlier ones.
     """
     target = rule_input.image
-    oldest = min(rule_input.observation.nodes, key=lambda node: node.release)
+    oldest = rule_input.observation.oldest_node
     for template in templates:
         if template.is_managed:
             continue

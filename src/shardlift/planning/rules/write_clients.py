@@ -33,7 +33,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         evidence = f"shippers use {format_names(signs)}"
     elif rule_input.deprecation_logs:
         evidence = "the deprecation log shows only recent requests"
-    oldest = min(observation.nodes, key=lambda node: node.release)
+    oldest = observation.oldest_node
     opensearch = target.engine is EngineKind.OPENSEARCH
     beats = f"for Beats 7.12 or older, set the cluster setting {OVERRIDE} to true"
     if removes_types(rule_input):

@@ -19,6 +19,7 @@ from shardlift.model import (
     Strategy,
 )
 from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
+from shardlift.model.observation import find_oldest_node
 
 _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
 
@@ -89,7 +90,7 @@ def build_observed_cluster(
     name: str, members: Sequence[ObservedNode], zone: str, at: datetime, image_of: Callable[[ObservedNode], str]
 ) -> Cluster:
     """Build a cluster record from observed nodes, without Shardlift IDs. `zone` is the name of the zone attribute."""
-    oldest = min(members, key=lambda node: node.release)
+    oldest = find_oldest_node(members)
     return Cluster(
         id="",
         project_id="",

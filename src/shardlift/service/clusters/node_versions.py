@@ -12,6 +12,7 @@ from shardlift.errors import (
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Node, ObservedNode, Task, TaskStatus
+from shardlift.model.observation import find_oldest_node
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.store import Store
@@ -69,7 +70,7 @@ class NodeVersionTracker:
         nodes = tuple(self._update_node_image(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
         if nodes == cluster.nodes:
             return cluster
-        oldest = min(members, key=lambda member: member.release)
+        oldest = find_oldest_node(members)
         return replace(
             cluster,
             nodes=nodes,

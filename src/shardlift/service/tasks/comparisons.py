@@ -26,6 +26,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, Image, Node, Observation, ObservedNode, Wait, WaitKind
 from shardlift.model.comparison import Comparison, Example, Omission, SandboxCapacity
 from shardlift.model.job import Job, JobKind
+from shardlift.model.observation import find_oldest_node
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.paths.versions import find_upgrade_problem
@@ -161,7 +162,7 @@ class Comparisons:
             if not members:
                 names = format_names([node.name for node in nodes])
                 raise RefusedError(f"{names} is not currently in the cluster", remedy="choose another host with --on")
-            oldest = min(members.values(), key=lambda member: member.release)
+            oldest = find_oldest_node(members.values())
             _require_comparable(cluster, oldest, image)
             assert engine.samples is not None, "a cluster with SSH is real"
             await _require_readable_indices(cluster, observation, engine.samples, request.indices)
