@@ -83,12 +83,8 @@ class SessionUser:
 
     @property
     def principal(self) -> str:
-        """The access key or account that this user signed in with.
-
-        If there is neither, the project ID and user name are used. They are less reliable, because callers can choose
-        their own name.
-        """
-        return self.ak or self.account or f"{self.project_id} {self.name.removeprefix(_GUEST_PREFIX)}"
+        """The access key or account that this user signed in with."""
+        return self.ak or self.account
 
     @property
     def rate_limit_key(self) -> str:
@@ -108,14 +104,14 @@ class SessionUser:
         return self.role >= Role.ADMINISTRATOR and not self.key
 
 
-def format_user_name(name: str, ak: str, name_max: int = _NAME_MAX) -> str:
+def format_user_name(name: str, ak: str) -> str:
     """Return the user name to show in the web UI and the audit log.
 
     Callers can choose any name, so the name alone does not identify them. If the caller has an access key, its first
     characters are appended.
     """
     key = f" (key {ak[:_KEY_PREFIX_LENGTH]})"
-    return f"{name.removesuffix(key)[:name_max]}{key}" if ak else name
+    return f"{name.removesuffix(key)[:_NAME_MAX]}{key}" if ak else name
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,19 +242,9 @@ class SessionService:
         return row if row is not None and await self._keep_if_granted(row) else None
 
     async def _keep_if_granted(self, row: SessionRow) -> bool:
-        """Return whether a session or link is still allowed. End it if it needs a list of viewers, and there is none.
-
-        Rows without an account are from builds in which such a viewer could also share links.
-        """
-        if (
-            row.role != Role.VIEWER
-            or row.key_sha256
-            or row.account == OWNER
-            or self._settings.get_names("oidc_viewers")
-        ):
-            return True
-        is_shared_by_operator = bool(row.account) and row.kind in _GUEST_KINDS
-        if is_shared_by_operator or not (row.account or self._settings.oidc_issuer):
+        """Return whether a session or link is still allowed. End it if it needs a missing list of viewers."""
+        is_provider_viewer = row.role == Role.VIEWER and not row.key_sha256 and row.account != OWNER
+        if not is_provider_viewer or row.kind in _GUEST_KINDS or self._settings.get_names("oidc_viewers"):
             return True
         await self._store.remove(row.token_sha256)
         return False
@@ -275,14 +261,12 @@ class SessionService:
 
 
 def _build_user(row: SessionRow) -> SessionUser:
-    name = format_user_name(row.person, row.ak, len(_GUEST_PREFIX) + _NAME_MAX)  # older versions stored no key suffix
-    # Version 5a164b9 stores guest sessions with the kind `session`.
-    is_guest = row.kind in _GUEST_KINDS or (row.role == Role.VIEWER and row.person.startswith(_GUEST_PREFIX))
-    return SessionUser(name, Role(row.role), row.project_id, row.key_sha256, row.ak, row.account, is_guest)
+    is_guest = row.kind in _GUEST_KINDS
+    return SessionUser(row.person, Role(row.role), row.project_id, row.key_sha256, row.ak, row.account, is_guest)
 
 
 def _build_creator_filter(user: SessionUser) -> SessionOwner | None:
-    return None if user.can_revoke_all_links else SessionOwner(user.key, user.account, user.guest.name)
+    return None if user.can_revoke_all_links else SessionOwner(user.key, user.account)
 
 
 def _build_shared_link(digest: str, rows: list[SessionRow]) -> SharedLink:

@@ -20,7 +20,6 @@ from shardlift.execution.executor import StepEvent
 from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.store.history import prune_history, reclaim_space
-from shardlift.store.jobs import JobStore
 lazy from shardlift.background.audit_export import AuditExporter
 lazy from shardlift.background.notifications import Notifier
 lazy from shardlift.polling.recorder import TimeSeriesRecorder
@@ -59,8 +58,6 @@ async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[s
         site_loops.append(service.snapshots.run)
     if Loops.SCAN in wanted:
         site_loops.append(service.reindexing.resume_orphaned_rebuilds)
-        if service.store.database.shared:
-            loops["earlier paths"] = partial(_import_legacy_upgrade_paths, service)
     if Loops.RECORDS in wanted:
         # These modules are slow to import, and CLI commands do not need them.
         exporter = AuditExporter(service)
@@ -118,12 +115,6 @@ def import_slow_libraries() -> None:
         import_module(f"shardlift.{module}")
     tomllib.loads("at = 00:00:00")  # it imports its parser for times on first use
     resources.files("shardlift")  # the first resource lookup also triggers imports
-
-
-async def _import_legacy_upgrade_paths(service: Service) -> None:
-    while True:  # an older server may join at any time
-        await JobStore(service.store.database).import_legacy_routes()
-        await service.clock.sleep(_TAKEOVER_INTERVAL_S)
 
 
 async def _prune_task_history(service: Service) -> None:

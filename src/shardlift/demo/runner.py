@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from shardlift.access.sessions import Role, SessionUser
+from shardlift.access.sessions import OWNER, Role, SessionUser
 from shardlift.demo.css_client import CssClient
 from shardlift.demo.environment import DemoEnvironment, DemoOptions, Echo, open_demo_environment, run_under_load
 from shardlift.demo.report import DemoReport, describe_failed_steps
@@ -79,7 +79,8 @@ async def upgrade_under_load(environment: DemoEnvironment, options: DemoOptions,
             run_demo_server(state_dir) as url,
             CssClient(environment.credentials, url=url, verify=trusted) as css,
         ):
-            link = await environment.service.sessions.create_link(SessionUser("demo", Role.VIEWER, None), shared=True)
+            viewer = SessionUser("demo", Role.VIEWER, None, account=OWNER)
+            link = await environment.service.sessions.create_link(viewer, shared=True)
             echo(f"`shardlift serve` is listening on {url}; watch the upgrade in a browser: {url}/enter/{link}")
 
             async def run_upgrade() -> str:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-_DIR_PREFIX = "shardlift-emulated-"  # not `emulate-`: older versions use it without a lock and may be running
+_DIR_PREFIX = "shardlift-emulated-"
 _LOCK_GRACE_S = 60  # far longer than a process needs to lock its new directory
 _SHM_DIR = Path("/dev/shm")  # noqa: S108  (in-memory file system; our subdirectory has a random name)
 

@@ -170,7 +170,7 @@ class ReindexService:
             )
             if unknown := tuple(rebuild for rebuild in incomplete if rebuild.index not in known):
                 if await self._store.is_leased(cluster.id, self._clock.now()):
-                    return False  # An older process is still working on it, or has just died.
+                    return False  # The holder of the lease may be changing these indices.
                 await claim.require_unclaimed()
                 await self._add_job(cluster, "", unknown)
                 _log.warning("continuing to rebuild indices", cluster=cluster.name, indices=len(unknown))

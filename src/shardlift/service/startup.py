@@ -43,7 +43,7 @@ async def open_service(
     if had_start and not settings.database_url and is_empty(settings.database_path):
         raise make_missing_database_error(settings.database_path, had_start)
     owner = f"{role}:{socket.gethostname()}:{os.getpid()}"
-    async with _open_configured_database(settings, is_server=role == "serve", in_memory=in_memory) as database:
+    async with _open_configured_database(settings, in_memory=in_memory) as database:
         service = Service(database, backend, settings, clock or SystemClock(), owner)
         if had_project and not await service.list_projects():
             raise make_missing_database_error(settings.database_path, had_project, shared=database.shared)
@@ -56,11 +56,9 @@ async def open_service(
             await service.keys.flush()
 
 
-def _open_configured_database(
-    settings: Settings, *, is_server: bool, in_memory: bool
-) -> AbstractAsyncContextManager[Database]:
+def _open_configured_database(settings: Settings, *, in_memory: bool) -> AbstractAsyncContextManager[Database]:
     if not settings.database_url:
-        return open_database(settings.database_path, is_server=is_server, in_memory=in_memory)
+        return open_database(settings.database_path, in_memory=in_memory)
     database: AbstractAsyncContextManager[Database] = import_postgresql().open_database(settings.database_url)
     return database
 

@@ -63,7 +63,7 @@ class CanarySnapshotRequester:
         name = self.cluster.name
         message = f"the process that runs the task has not started the snapshot within {_ANSWER_TIMEOUT_S:.0f} s"
         if await self._requests.withdraw(request):
-            remedy = "try again; if that process runs an older version of Shardlift, restart it with this one"
+            remedy = "try again; if it fails again, check the log of that process"
             return BusyError(message, field="cluster", value=self.cluster.id, remedy=remedy)
         return EngineError(
             f"{message}, but may still do so",

@@ -50,8 +50,8 @@ def get_chain_name(record: Mapping[str, Any]) -> str:
 class ChainVerifier:
     """A verifier for audit records, which must be passed in ID order.
 
-    An older server that keeps running after a schema migration writes records without digests. These belong to no chain
-    and are counted in `undigested`. If a digest was removed, the next record of its chain fails verification.
+    A stored log can have records without digests, even after the start of the chains. These belong to no chain and are
+    counted in `undigested`. If a digest was removed, the next record of its chain fails verification.
     """
 
     def __init__(self) -> None:

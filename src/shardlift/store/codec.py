@@ -1,9 +1,8 @@
 """Conversion between database rows or JSON and the dataclasses in `model`. Pydantic maps fields by name."""
 
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict, astuple, replace
+from dataclasses import astuple, replace
 from datetime import datetime
 from functools import cache, lru_cache
 from typing import Any
@@ -16,23 +15,18 @@ from shardlift.model import (
     Node,
     Plan,
     Policy,
-    Rebuild,
     RollbackData,
     StepRow,
     Task,
     Version,
     Wait,
-    WaitKind,
     Window,
-    make_pause_wait,
 )
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
-# Maps the plan field names that earlier releases stored to their current names.
-_LEGACY_PLAN_FIELDS = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
 _NODE_CACHE_SIZE = 4096
 _CLUSTER_CACHE_SIZE = 256
 
@@ -129,28 +123,9 @@ def encode_wait(wait: Wait | None) -> str | None:
 
 
 def decode_wait(text: str | None, until: datetime | None) -> Wait | None:
-    """Parse the stored wait reason of a task or job, either JSON or the plain text of earlier releases."""
-    if text is None:
-        return None
-    wait = Wait.from_progress(json.loads(text)) if text.startswith("{") else _parse_legacy_wait(text)
+    """Parse the stored wait reason of a task or job."""
+    wait = None if text is None else Wait.from_progress(json.loads(text))
     return None if wait is None else replace(wait, until=until)
-
-
-def _parse_legacy_wait(text: str) -> Wait | None:
-    """Parse a plain-text wait reason written by an earlier Shardlift release.
-
-    Such a value can remain in the database for days if its task is idle.
-    """
-    match = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
-    if match and text.startswith("its maintenance window"):
-        return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": match[1]})
-    if match and text.startswith("it is paused"):
-        return make_pause_wait(match[1])
-    if match and text.startswith("paused by its gates, "):
-        closed = text.removeprefix("paused by its gates, ").partition(": put right")[0]
-        reason = f"an operator to reduce the load and resume the task; its gates were {closed}"
-        return Wait(WaitKind.PAUSE, reason, {"task_id": match[1]})
-    return Wait.from_progress({"waiting_for": text})
 
 
 def decode_spare_node(text: str) -> Node:
@@ -159,56 +134,23 @@ def decode_spare_node(text: str) -> Node:
 
 
 def encode_plan(plan: Plan) -> dict[str, object]:
-    """Convert a plan to JSON-serializable data.
-
-    For a full-cluster restart, the `batches` key is renamed so that workers of earlier Shardlift releases fail to parse
-    the plan. Otherwise, they would run it as a rolling upgrade.
-    """
     document: dict[str, object] = _get_adapter(Plan).dump_python(plan, mode="json")
-    if plan.downtime:
-        document["together"] = document.pop("batches")
     return document
 
 
 def decode_plan(data: Mapping[str, Any]) -> Plan:
-    batches = [[_rename_legacy_fields(node) for node in batch] for batch in data.get("together") or data["batches"]]
-    plan: Plan = _get_adapter(Plan).validate_python({**_rename_legacy_fields(data), "batches": batches})
+    plan: Plan = _get_adapter(Plan).validate_python(data)
     return plan
-
-
-def _rename_legacy_fields(data: Mapping[str, Any]) -> dict[str, Any]:
-    return {_LEGACY_PLAN_FIELDS.get(name, name): value for name, value in data.items()}
-
-
-def encode_rebuild(rebuild: Rebuild) -> dict[str, object]:
-    """Convert an index rebuild to JSON-serializable data.
-
-    For a system index, the `index` key is omitted so that workers of earlier Shardlift releases fail to parse the
-    rebuild. Otherwise, they would assume that the rebuild has finished if the index is missing from the cluster.
-    """
-    document = asdict(rebuild)
-    if rebuild.in_place:
-        del document["index"]
-    return document
-
-
-def decode_rebuild(data: Mapping[str, Any]) -> Rebuild:
-    rebuild: Rebuild = _get_adapter(Rebuild).validate_python({"index": data["new"], **data})
-    return rebuild
 
 
 def encode_policy(policy: Policy) -> dict[str, object]:
     document: dict[str, object] = _get_adapter(Policy).dump_python(policy, mode="json")
-    if policy.host_command_id:  # as one word, so that an older process cannot run the program with wrong arguments
-        document["host_command"] = [" ".join(policy.host_command)]
     return document | {"windows": [str(window) for window in policy.windows]}
 
 
 def decode_policy(data: Mapping[str, Any]) -> Policy:
     windows = tuple(Window.parse(text) for text in data.get("windows", ()))
     policy: Policy = _get_adapter(Policy).validate_python({**data, "windows": windows})
-    if policy.host_command_id:
-        return replace(policy, host_command=tuple(policy.host_command[0].rsplit(" ", 1)))
     return policy
 
 

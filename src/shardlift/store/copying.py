@@ -9,15 +9,13 @@ from datetime import datetime
 from itertools import zip_longest
 from typing import Any
 
-from sqlalchemy import Connection, Row, String, Table, collate, delete, func, insert, select, text, update
+from sqlalchemy import Connection, Row, String, Table, collate, delete, func, insert, select, update
 
 from shardlift.hosts.kinds import LOCAL_KINDS
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobStatus
-from shardlift.store import schema
 from shardlift.store.codec import encode_wait
 from shardlift.store.database import Database, StoreError
-from shardlift.store.earlier_paths import convert_routes_to_jobs
 from shardlift.store.tables import audit_chain, cluster, job, metadata, session, task
 
 _BATCH_SIZE = 500
@@ -32,8 +30,6 @@ def copy_rows(source: Connection, target: Connection) -> int:
 
     Raises UsageError if the target is not empty, and StoreError if a copied row differs.
     """
-    for connection in (source, target):
-        _require_current_schema(connection)
     tables = metadata.sorted_tables  # In foreign key dependency order.
     target.execute(delete(audit_chain))  # Remove the seed rows of the new database.
     for table in tables:
@@ -64,17 +60,6 @@ async def restore_rows(database: Database, rows: Rows) -> None:
 def count_rows(connection: Connection) -> int:
     """Return the total number of rows in all tables."""
     return sum(connection.scalar(select(func.count()).select_from(table)) or 0 for table in metadata.sorted_tables)
-
-
-def _require_current_schema(connection: Connection) -> None:
-    """Raise StoreError if the schema is from a newer version, whose additional columns would not be copied."""
-    version = connection.scalar(text("SELECT version_num FROM alembic_version"))
-    if version != schema.get_latest_revision():
-        raise StoreError(
-            f"this database belongs to a newer version of Shardlift: its schema is {version} instead of "
-            f"{schema.get_latest_revision()}",
-            remedy="repeat the command with the newest version that you have installed",
-        )
 
 
 def _select_all_rows(connection: Connection, table: Table) -> Any:
@@ -135,7 +120,6 @@ def pause_restored_tasks(connection: Connection, now: datetime) -> tuple[str, ..
         )
     # Abort all other jobs, which would start a hop or rebuild an index unattended.
     waiting = select(task.c.id).where(running | (task.c.status == str(TaskStatus.FAILED)))
-    convert_routes_to_jobs(connection)
     connection.execute(
         update(job)
         .where(job.c.status == JobStatus.RUNNING, job.c.task_id.is_(None) | job.c.task_id.not_in(waiting))

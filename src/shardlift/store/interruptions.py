@@ -46,8 +46,7 @@ async def record_wait_interruption(connection: AsyncConnection, task_id: str, wa
 async def load_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
     """Return a task's failures and waits, oldest first.
 
-    The history can be incomplete, because processes of earlier Shardlift releases neither record interruptions nor mark
-    them as ended.
+    The history of a task that was stored before schema 0020 can be incomplete.
     """
     query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
     return tuple(from_row(Interruption, row) for row in await fetch_rows(database, query))

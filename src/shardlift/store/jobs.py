@@ -21,10 +21,8 @@ from shardlift.store.cluster_status import (
     require_available_in_transaction,
 )
 from shardlift.store.codec import (
-    decode_rebuild,
     decode_request,
     decode_wait,
-    encode_rebuild,
     encode_request,
     encode_wait,
     from_json,
@@ -32,14 +30,13 @@ from shardlift.store.codec import (
     to_json,
     to_row,
 )
-from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
-from shardlift.store.earlier_paths import convert_routes_to_jobs
+from shardlift.store.database import Database, fetch_rows, write_rows
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
 from shardlift.store.running_tasks import find_running_task
 from shardlift.store.scheduling import ACTIVE_JOB, DUE_JOBS, build_due_job_params
 from shardlift.store.store import insert_task
-from shardlift.store.tables import job, route, task
+from shardlift.store.tables import job, task
 
 _HOP = (task.c.status.label("hop_status"), task.c.aborting.label("hop_aborting"), task.c.fail_message)
 _JOBS = select(job, *_HOP).outerjoin(task, task.c.id == job.c.task_id)
@@ -126,12 +123,6 @@ class JobStore:
                 ended = update(job).where(job.c.id == active.id, ACTIVE_JOB)
                 await write_rows(self._database, ended.values(status=JobStatus.SUCCESS, ended_at=at, **_NO_WAIT))
 
-    async def import_legacy_routes(self) -> None:
-        """Convert any upgrade paths that an older server has stored to jobs."""
-        if await fetch_value(self._database, select(route.c.id).limit(1)) is not None:
-            async with self._database.write() as connection:
-                await connection.run_sync(convert_routes_to_jobs)
-
 
 class JobJournal(Journal):
     """The runner's job updates. Like task updates, they require the cluster lease."""
@@ -155,7 +146,7 @@ class JobJournal(Journal):
 
         Call this before the first index changes, and with an empty list afterwards.
         """
-        return await self._update_active_job(job_id, rebuilds=[encode_rebuild(rebuild) for rebuild in rebuilds])
+        return await self._update_active_job(job_id, rebuilds=[asdict(rebuild) for rebuild in rebuilds])
 
     async def record_job_results(self, job_id: str, results: Iterable[RebuildResult]) -> None:
         await self._update_active_job(job_id, results=[asdict(result) for result in results])
@@ -242,10 +233,9 @@ async def _insert_job(connection: AsyncConnection, new: Job) -> None:
     await require_available_in_transaction(connection, new.cluster_id)
     if new.kind is not JobKind.UPGRADE and (running := await find_running_task(connection, new.cluster_id)):
         raise make_task_conflict_error(new.cluster_id, running)
-    rebuilds = [encode_rebuild(rebuild) for rebuild in new.rebuilds]
+    rebuilds = [asdict(rebuild) for rebuild in new.rebuilds]
     values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds, results=None)
-    # A worker of an earlier release must not rebuild for such a request, because it would copy protected indices.
-    values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex and not new.request.system_indices}
+    values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex}
     values |= {"comparison": new.comparison and to_json(new.comparison), "waiting_for": encode_wait(new.waits)}
     await connection.execute(insert(job).values(values | {"look_at": new.waits and new.waits.until}))
 
@@ -254,8 +244,6 @@ def _decode_job(row: Row[Any]) -> Job:
     hop = None if row.hop_status is None else LastHop(TaskStatus(row.hop_status), row.hop_aborting, row.fail_message)
     wait = decode_wait(row.waiting_for, row.look_at)
     comparison = row.comparison and from_json(Comparison, row.comparison)
-    reindex = row.reindex or row.request.get("system_indices", False)
-    request = decode_request({**row.request, "snapshot": row.snapshot, "reindex": reindex})
-    rebuilds = tuple(map(decode_rebuild, row.rebuilds))
-    decoded = {"last_hop": hop, "waits": wait, "comparison": comparison, "rebuilds": rebuilds}
+    request = decode_request({**row.request, "snapshot": row.snapshot, "reindex": row.reindex})
+    decoded = {"last_hop": hop, "waits": wait, "comparison": comparison}
     return from_row(Job, row, request=request, results=row.results or (), **decoded)

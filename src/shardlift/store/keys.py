@@ -3,9 +3,8 @@
 Master key rotation first adds the new key to the file, then re-encrypts all secrets in one transaction. A new access
 key is therefore either stored before that transaction, or encrypted with the new master key.
 
-An older process on the same database does not support read-only keys, and would treat one as a regular key. To keep it
-from accepting their secrets, the stored SK has a random prefix that the user does not know, and the stored token digest
-starts with a dash. An older process can still revoke and re-encrypt such a key.
+A read-only key has its own stored format: the SK has a random prefix that the user does not know, and a dash replaces
+the first digit of the token's digest. That digit is lost, so the format cannot be migrated.
 """
 
 import hashlib

@@ -50,8 +50,6 @@ _LOCK_TIMEOUT_S = 5
 # The transaction timeout. A firewall or a frozen server can keep a connection open without responding.
 _TRANSACTION_TIMEOUT_S = 15
 _MIGRATION_TIMEOUT_S = 30
-# While a migration waits for a table lock, all other queries wait too. Keep this short, so that leases do not expire.
-_TABLE_TIMEOUT_S = 1
 # Pool sizes for regular and urgent work (one connection for leases, one to find work), and the overflow of each pool.
 # Including the connections that listen and hold locks, a process uses up to 25.
 _POOL = 10
@@ -72,10 +70,16 @@ _HOLDERS = """
 """
 # How long to wait for other connections to close, in tenths of a second.
 _DISCONNECT_POLLS = 50
-_OTHER_CLIENTS = (
-    "SELECT DISTINCT coalesce(host(client_addr), 'this one') FROM pg_stat_activity WHERE datname = current_database()"
-    " AND application_name = current_setting('application_name') AND pid <> pg_backend_pid()"
-)
+# The connection name of a process that has not accepted the schema yet. Such a process does not prevent a migration.
+_STARTING = "shardlift starting"
+_LISTEN = "LISTEN shardlift"
+# The listening connection also identifies a process whose URL sets a different application name.
+_OTHER_CLIENTS = f"""
+    SELECT DISTINCT coalesce(host(client_addr), 'this one') FROM pg_stat_activity
+    WHERE datname = current_database() AND pid <> pg_backend_pid()
+    AND (application_name = current_setting('application_name') OR query = '{_LISTEN}')
+"""  # noqa: S608  (a constant)
+_SCHEMA_VERSION = "SELECT version_num FROM alembic_version"
 # A process that freezes during a write must not block the others for longer than their leases last.
 _WRITE_ROWS = "SELECT pg_notify('shardlift', %s), set_config('idle_in_transaction_session_timeout', '4s', true)"
 # Requests write exclusively. They wait out a stall, because nothing would retry them.
@@ -107,12 +111,16 @@ def _build_session_setup(lock_timeout_s: float) -> str:
     return "SELECT " + ", ".join(f"set_config('{name}', '{value}', false)" for name, value in settings.items())
 
 
-def _connect_sync(
-    url: str, *, lock_timeout_s: float = _LOCK_TIMEOUT_S, autocommit: bool = False
-) -> psycopg.Connection[Any]:
+def _connect_sync(url: str, *, lock_timeout_s: float = _LOCK_TIMEOUT_S) -> psycopg.Connection[Any]:
     connection = psycopg.connect(build_conninfo(url), autocommit=True)
     connection.execute(_build_session_setup(lock_timeout_s))
-    connection.autocommit = autocommit
+    connection.autocommit = False
+    return connection
+
+
+def _connect_at_startup(url: str) -> psycopg.Connection[Any]:
+    connection = psycopg.connect(build_conninfo(url), autocommit=True, application_name=_STARTING)
+    connection.execute(_build_session_setup(_MIGRATION_TIMEOUT_S))
     return connection
 
 
@@ -220,7 +228,7 @@ class PostgresqlDatabase(Database):
         while True:
             try:
                 async with await open_connection(self._url, autocommit=True) as connection:
-                    await connection.execute("LISTEN shardlift")
+                    await connection.execute(_LISTEN)
                     self._sees_all_changes = True
                     self._change_counter += 1  # Notifications may have been missed.
                     async for notification in connection.notifies():
@@ -357,9 +365,7 @@ def open_transaction(url: str, *, exclusive: bool = False) -> Iterator[Connectio
     with _StoreErrors(), engine.connect().execution_options(**options) as connection, connection.begin():
         connection.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 0")
         if exclusive:
-            # Every process reads this table at startup, so new ones wait until this transaction ends.
-            connection.exec_driver_sql("LOCK TABLE alembic_version")
-            _require_no_other_clients(connection)
+            _lock_out_other_clients(connection, "this command needs the PostgreSQL database for itself")
         yield connection
 
 
@@ -398,7 +404,13 @@ def export_and_retire(url: str, state_dir: Path) -> Iterator[Connection]:
         )
 
 
-def _require_no_other_clients(connection: Connection) -> None:
+def _lock_out_other_clients(connection: Connection, need: str) -> None:
+    """Make new Shardlift connections wait until the transaction ends. Raises BusyError if others are open."""
+    connection.exec_driver_sql("LOCK TABLE alembic_version")  # Every new connection reads this table.
+    _require_no_other_clients(connection, need)
+
+
+def _require_no_other_clients(connection: Connection, need: str) -> None:
     """Raise BusyError if other Shardlift connections remain after a short grace period for exiting processes."""
     others = connection.exec_driver_sql(_OTHER_CLIENTS).scalars().all()
     for _ in range(_DISCONNECT_POLLS):
@@ -407,9 +419,10 @@ def _require_no_other_clients(connection: Connection) -> None:
         connection.exec_driver_sql("SELECT pg_stat_clear_snapshot(), pg_sleep(0.1)")
         others = connection.exec_driver_sql(_OTHER_CLIENTS).scalars().all()
     raise BusyError(
-        f"other Shardlift processes are using the PostgreSQL database, from these addresses: {', '.join(others)}",
+        f"{need}, but other Shardlift processes are using it, from these addresses: {', '.join(others)}",
         remedy=advise(
-            "stop every `shardlift serve` and `shardlift worker` that uses this database, then repeat the command"
+            "stop every `shardlift serve`, `shardlift worker` and other command that uses this database, restart any "
+            "connection pooler, then repeat the command"
         ),
     )
 
@@ -428,36 +441,77 @@ def _require_not_moved_to_sqlite(connection: psycopg.Connection[Any]) -> None:
 
 
 def migrate(url: str) -> None:
-    """Create or migrate the schema.
+    """Create or migrate the schema. Of several processes that start together, one migrates and the others wait.
 
-    A newer schema is left unchanged, because each Shardlift release can run on the next release's schema. Raises
-    BusyError if another process is migrating, and StoreError if the database does not respond.
+    Raises BusyError if a migration is needed while other processes use the database, or if another one takes too long.
+    Raises StoreError if the schema is from a newer version, or if the database does not respond.
     """
-    with _StoreErrors(), _connect_sync(url, lock_timeout_s=_MIGRATION_TIMEOUT_S, autocommit=True) as lock:
-        with _connect_sync(url, autocommit=True) as other:
+    with _StoreErrors(), _connect_at_startup(url) as lock:
+        with _connect_at_startup(url) as other:
             require_session_pooling(lock, other)
         version = _read_schema_version(lock)
         _require_not_moved_to_sqlite(lock)
-        if version >= schema.get_latest_revision():
-            return
-        try:
-            lock.execute(f"SELECT pg_advisory_lock({_LOCK_NAMESPACE}, {_MIGRATING})")
-        except psycopg.errors.LockNotAvailable:
-            raise BusyError(
-                f"another process has been migrating the database schema for {_MIGRATION_TIMEOUT_S} s",
-                remedy="wait for it to finish",
-            ) from None
-        if _read_schema_version(lock) < schema.get_latest_revision():
-            creator = partial(_connect_sync, url, lock_timeout_s=_TABLE_TIMEOUT_S)
-            schema.upgrade(create_engine("postgresql+psycopg://", creator=creator, poolclass=NullPool))
+        if version < schema.get_latest_revision():
+            _wait_for_other_migration(lock)
+            version = _read_schema_version(lock)
+        _refuse_newer_schema(version)
+        if version < schema.get_latest_revision():
+            _run_migrations(url, version)
             schema.warn_about_development_build(version)
+
+
+def _wait_for_other_migration(connection: psycopg.Connection[Any]) -> None:
+    """Acquire the migration lock, which is held until the connection closes."""
+    try:
+        connection.execute(f"SELECT pg_advisory_lock({_LOCK_NAMESPACE}, {_MIGRATING})")
+    except psycopg.errors.LockNotAvailable:
+        raise BusyError(
+            f"another process has been migrating the database schema for {_MIGRATION_TIMEOUT_S} s",
+            remedy="wait for it to finish",
+        ) from None
+
+
+def _run_migrations(url: str, version: str) -> None:
+    creator = partial(_connect_sync, url, lock_timeout_s=_MIGRATION_TIMEOUT_S)
+    engine = create_engine("postgresql+psycopg://", creator=creator, poolclass=NullPool)
+    need = f"this version must migrate the PostgreSQL database from schema {version} to {schema.get_latest_revision()}"
+    with engine.connect() as connection:
+        if version:
+            with connection.begin():  # Without the lock at first, so that a refusal delays no running process.
+                _require_no_other_clients(connection, need)
+            _lock_out_other_clients(connection, need)
+        schema.upgrade_on_connection(connection)
+        connection.commit()
+
+
+def _refuse_newer_schema(version: str) -> None:
+    if version > schema.get_latest_revision():
+        raise StoreError(
+            f"the PostgreSQL database has schema {version} from a newer version of Shardlift, and this version "
+            f"supports only schemas up to {schema.get_latest_revision()}",
+            remedy="install the newer version on this machine, or restore a backup from before the update into a new "
+            "database",
+        )
+
+
+async def _open_checked_connection(url: str) -> psycopg.AsyncConnection[Any]:
+    """Open a connection and check the schema, which may have been migrated while this process was disconnected."""
+    connection = await open_connection(url, autocommit=True)
+    try:
+        for (version,) in await (await connection.execute(_SCHEMA_VERSION)).fetchall():
+            _refuse_newer_schema(version)
+        await connection.set_autocommit(False)
+    except BaseException:
+        await connection.close()
+        raise
+    return connection
 
 
 def _read_schema_version(connection: psycopg.Connection[Any]) -> str:
     """Return the schema revision, or an empty string if there is none."""
     if connection.execute("SELECT to_regclass('alembic_version')").fetchone() == (None,):
         return ""
-    row = connection.execute("SELECT version_num FROM alembic_version").fetchone()
+    row = connection.execute(_SCHEMA_VERSION).fetchone()
     return "" if row is None else str(row[0])
 
 
@@ -466,7 +520,7 @@ def connect(url: str, opener: Callable[[], Awaitable[Any]] | None = None) -> Pos
 
     `opener` is a custom connection factory. Use it only if no other process uses the database.
     """
-    creator = opener or partial(open_connection, url)
+    creator = opener or partial(_open_checked_connection, url)
 
     def create_pooled_engine(size: int) -> AsyncEngine:
         options = {"async_creator": creator, "pool_size": size, "max_overflow": _POOL_OVERFLOW, "pool_pre_ping": True}

@@ -4,7 +4,7 @@ import threading
 from pathlib import Path
 
 import structlog
-from sqlalchemy import Engine
+from sqlalchemy import Connection, Engine
 lazy from alembic import command
 lazy from alembic.config import Config
 lazy from alembic.util import CommandError
@@ -38,11 +38,17 @@ def warn_about_development_build(old_revision: str) -> None:
 
 def upgrade(engine: Engine, to: str = "head") -> None:
     """Run pending migrations. The caller must lock out other processes. Raises NewerSchemaError."""
+    with engine.connect() as connection:
+        upgrade_on_connection(connection, to)
+
+
+def upgrade_on_connection(connection: Connection, to: str = "head") -> None:
+    """Like `upgrade`. If the connection is in a transaction, the caller must commit it."""
     config = Config()
     config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))
+    config.attributes["connection"] = connection
     try:
-        with _MIGRATING, engine.connect() as connection:
-            config.attributes["connection"] = connection
+        with _MIGRATING:
             command.upgrade(config, to)
     except CommandError as error:
         raise NewerSchemaError(str(error)) from None

@@ -41,19 +41,15 @@ class SessionRow:
 class SessionOwner:
     """The access key or account that owns a set of sessions.
 
-    An access key is identified by the digest of its current or previous token. Rows written by earlier releases have no
-    account, so they are matched by `person`.
+    An access key is identified by the digest of its current or previous token.
     """
 
     key_sha256: str
     account: str
-    person: str
 
     def build_filter(self) -> ColumnElement[bool]:
         if not self.key_sha256:
-            by_name = and_(session.c.account == "", session.c.person == self.person)
-            by_account = [session.c.account == self.account] if self.account else []
-            return and_(session.c.key_sha256 == "", or_(by_name, *by_account))
+            return and_(session.c.key_sha256 == "", session.c.account == self.account)
         new = access_key.c.token_sha256
         old = access_key.c.previous_token_sha256
         return or_(
@@ -77,12 +73,8 @@ class SessionStore:
         own.
         """
         limits = [(max_per_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
-        limits.append(
-            (
-                max_per_owner,
-                SessionOwner(row.key_sha256, row.account, row.person).build_filter() & (session.c.kind == row.kind),
-            )
-        )
+        owner = SessionOwner(row.key_sha256, row.account)
+        limits.append((max_per_owner, owner.build_filter() & (session.c.kind == row.kind)))
         async with self._database.write() as connection:
             await connection.execute(delete(session).where(session.c.until <= now))
             for limit, same in limits:

@@ -299,17 +299,14 @@ def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = Non
 
 
 @asynccontextmanager
-async def open_database(
-    path: Path, *, is_server: bool = False, in_memory: bool = False
-) -> AsyncIterator[SqliteDatabase]:
+async def open_database(path: Path, *, in_memory: bool = False) -> AsyncIterator[SqliteDatabase]:
     """Open the database at `path`, creating or migrating it if necessary. Only its owner can read the file.
 
-    `is_server`: this process is the state directory's server (see `sqlite_schema.migrate_with_backup`).
     `in_memory`: the file is in memory and no other process uses it, so statements never block. They then run on the
     event loop thread, which is much faster than a worker thread.
     """
     with _StoreErrors(path):
-        await asyncio.to_thread(migrate_with_backup, path, is_server=is_server)
+        await asyncio.to_thread(migrate_with_backup, path)
     database = connect(path, (lambda: SynchronousConnection(path, NullConnectionHooks())) if in_memory else None)
     try:
         yield database

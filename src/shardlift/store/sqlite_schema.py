@@ -1,9 +1,7 @@
 """Creation and migration of the SQLite schema, with a backup for downgrades.
 
-Older versions cannot use a migrated database, so it is first copied to a file in the same directory.
-
-Any other process that has an outdated database open runs an older version and does not expect the schema to change.
-Only the server is allowed to migrate the database in that situation.
+A process refuses a newer schema, so the database is first copied to a file in the same directory. A migration is
+refused while another process has the database open.
 """
 
 import os
@@ -47,23 +45,20 @@ def has_outdated_schema(path: Path) -> bool:
 
 
 def migrate(path: Path) -> None:
-    """Create the database or migrate its schema. Raises BusyError if another process is migrating it.
+    """Create the database or migrate its schema.
 
+    Raises BusyError if another process is migrating it, or has an outdated database open.
     Raises StoreError if the schema is from a newer version, or if the file system does not support locks.
     """
-    _migrate_under_lock(path, back_up=False, exclusive=False)
+    _migrate_under_lock(path, back_up=False)
 
 
-def migrate_with_backup(path: Path, *, is_server: bool = False) -> None:
-    """Create the database, or back it up and migrate its schema.
-
-    Set `is_server` if this process is the state directory's server. If it is not set and another process is using the
-    database, BusyError is raised. The errors of `migrate` also apply.
-    """
-    _migrate_under_lock(path, back_up=True, exclusive=not is_server)
+def migrate_with_backup(path: Path) -> None:
+    """Create the database, or back it up and migrate its schema. Raises the errors of `migrate`."""
+    _migrate_under_lock(path, back_up=True)
 
 
-def _migrate_under_lock(path: Path, *, back_up: bool, exclusive: bool) -> None:
+def _migrate_under_lock(path: Path, *, back_up: bool) -> None:
     with suppress(sqlite3.OperationalError):  # Locked, probably by a concurrent migration.
         if _is_current(path):
             return
@@ -71,9 +66,7 @@ def _migrate_under_lock(path: Path, *, back_up: bool, exclusive: bool) -> None:
         with create_file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
             if _is_current(path):  # Another process migrated it in the meantime.
                 return
-            backup = (
-                _create_migration_backup(path, exclusive=exclusive) if back_up and has_outdated_schema(path) else None
-            )
+            backup = _create_migration_backup(path) if back_up and has_outdated_schema(path) else None
             if not path.exists():
                 path.touch(mode=PRIVATE_FILE_MODE)  # SQLite would create it readable by other users.
             old_revision = "" if is_empty(path) else _read_schema_state(path)[0]
@@ -104,6 +97,8 @@ def _run_migrations(path: Path) -> None:
     """Run pending migrations in one transaction, so that a crash leaves either the old schema or the new one."""
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     event.listen(engine, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
+    if has_outdated_schema(path):
+        event.listen(engine, "connect", lambda connection, _: _acquire_exclusive_lock(connection, path))
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
     try:
         schema.upgrade(engine)
@@ -171,16 +166,16 @@ def _acquire_exclusive_lock(connection: sqlite3.Connection, path: Path) -> None:
             "migrate the database first",
             field="SHARDLIFT_HOME",
             value=str(path.parent),
-            remedy="restart the older server with this version, and stop older commands such as `task watch`",
+            remedy="stop the older server and older commands such as `task watch`, then start this version again",
         ) from None
 
 
-def _create_migration_backup(path: Path, *, exclusive: bool) -> Path:
+def _create_migration_backup(path: Path) -> Path:
     """Atomically create a backup next to the database, and return its path."""
     backup = path.with_name(f"{path.name}.before-{schema.get_latest_revision()}")
     with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as directory:
         new = Path(directory) / path.name
-        copy_database(path, new, exclusive=exclusive)
+        copy_database(path, new, exclusive=True)
         rename_durably(new, backup)
     return backup
 

@@ -80,7 +80,7 @@ access_key = Table(
     Column("created_at", UtcTime, nullable=False),
     Column("last_used_at", UtcTime),
     Column("administrator", Boolean, nullable=False, server_default=false()),
-    # A read-only key. Older processes ignore this flag, so its secrets are stored in a form that they reject.
+    # A read-only key. Its secrets have their own stored format (store.keys).
     Column("viewer", Boolean, nullable=False, server_default=false()),
     # The old secrets after a rotation. They are valid until `previous_until`.
     Column("previous_secret", Text),
@@ -110,7 +110,7 @@ session = Table(
     # The session expires with this access key token. Empty if there is no key.
     Column("key_sha256", String(64), nullable=False),
     Column("until", UtcTime, nullable=False),
-    # The account that signed in without a key, or that shared the link. Earlier releases leave it empty.
+    # The account that signed in without a key, or that shared the link.
     Column("account", String(64), nullable=False, server_default=""),
     # The shared link that created this guest or wall display session.
     Column("link_sha256", String(64), nullable=False, server_default=""),
@@ -149,7 +149,7 @@ audit = Table(
     Column("outcome", String(16), nullable=False),
     Column("code", String(32), nullable=False),
     Column("request_id", String(64), nullable=False),
-    # The digests of the preceding record and of this one (store.audit_chain). Empty for records of earlier releases.
+    # The digests of the preceding record and of this one (store.audit_chain). Empty in records from before the chain.
     Column("previous", String(64), nullable=False, server_default=""),
     Column("digest", String(64), nullable=False, server_default=""),
     Index("ix_audit_of_project", "project_id", "signin", "id"),
@@ -320,7 +320,7 @@ task = Table(
     Column("at_rest", Boolean, nullable=False, server_default=false()),
     Column("hold_until", UtcTime),
     Column("waiting_for", Text),
-    # While this is set, a constraint keeps the task `at_rest`, so that an older process cannot start it.
+    # While this is set, a constraint keeps the task `at_rest`, so that it cannot start unprepared.
     Column("to_prepare", String(16)),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
@@ -360,39 +360,6 @@ job = Table(
     Column("worker", Text),
     Column("results", JSON(none_as_null=True)),
     _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
-)
-
-# Upgrade paths of earlier releases, which may still be using the same PostgreSQL database (`earlier_paths.py`).
-route = Table(
-    "route",
-    metadata,
-    Column("sequence", Integer, primary_key=True, autoincrement=True),
-    Column("id", String(36), nullable=False, unique=True),
-    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), nullable=False, index=True),
-    Column("project_id", String(32), nullable=False),
-    Column("status", String(16), nullable=False),
-    Column("strategy", String(16)),
-    Column("agency", String(64), nullable=False),
-    Column("backup_check", Boolean, nullable=False),
-    Column("load_check", Boolean, nullable=False),
-    Column("policy", JSON, nullable=False),
-    Column("created_at", UtcTime, nullable=False),
-    Column("ended_at", UtcTime),
-    Column("waiting_for", Text),
-    Column("look_at", UtcTime),
-    # The path that must succeed first. Not a foreign key: if that path is deleted, this one ends.
-    Column("after", String(36)),
-    _build_unique_index("uq_route_running", "cluster_id", where="status = 'RUNNING'"),
-)
-
-route_hop = Table(
-    "route_hop",
-    metadata,
-    Column("route_id", ForeignKey("route.id", ondelete="CASCADE"), primary_key=True),
-    Column("position", Integer, primary_key=True),
-    Column("image_id", String(64), nullable=False),
-    Column("task_id", ForeignKey("task.id", ondelete="SET NULL")),
-    UniqueConstraint("task_id"),
 )
 
 step = Table(

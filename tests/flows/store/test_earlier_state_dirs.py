@@ -47,9 +47,9 @@ from shardlift.store.jobs import JobStore
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
 from shardlift.store.snapshots import SnapshotStore
-from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, unpack_state_dir
+from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, move_to_test_database, unpack_state_dir
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.databases]
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
@@ -80,10 +80,18 @@ PENDING = {
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
+@pytest.fixture(autouse=True)
+def only_latest_release_on_postgresql(request: pytest.FixtureRequest) -> None:
+    parameters = request.node.callspec.params
+    if parameters.get("on_database") == "postgresql" and parameters["commit"] != max(SCHEMAS, key=SCHEMAS.get):
+        pytest.skip("the migrations of earlier schemas are tested on SQLite")
+
+
 @asynccontextmanager
 async def open_recorded_state_dir(commit: str, state_dir: Path) -> AsyncIterator[Service]:
     unpack_state_dir(commit, state_dir)
-    async with open_home_service(Settings(home=state_dir), role="serve") as service:
+    settings = Settings(home=state_dir, database_url=move_to_test_database(state_dir))
+    async with open_home_service(settings, role="serve") as service:
         await service.leases.release_stale_leases("")  # all processes that used the directory were killed
         yield service
         assert (await service.audit.verify()).problem == ""
@@ -181,6 +189,7 @@ async def test_upgrades_from_earlier_release_are_resumed(commit: str, fast_home:
             await asyncio.gather(*(_wait_for_task_success(service, name) for name in STRATEGIES))
 
 
+@pytest.mark.sqlite
 @WITH_PATHS
 def test_recorded_state_directory_has_expected_schema_version(commit: str, fast_home: Path) -> None:
     unpack_state_dir(commit, fast_home)
@@ -496,6 +505,7 @@ async def test_hook_and_host_command_keep_their_arguments(commit: str, fast_home
     assert next_command == command
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize("commit", WITH_COMMANDS)
 async def test_migration_leaves_no_arguments_in_the_database(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import httpx
 
-from shardlift.access.sessions import Role, SessionUser
+from shardlift.access.sessions import OWNER, Role, SessionUser
 from tests.support.api.api_project import ApiProject
 
 BASE = "http://localhost"
@@ -20,7 +20,7 @@ def create_anonymous_client(world: ApiProject, *, base: str = BASE) -> httpx.Asy
 @asynccontextmanager
 async def open_web_session(world: ApiProject, role: Role, project_id: str | None) -> AsyncIterator[httpx.AsyncClient]:
     async with create_anonymous_client(world) as client:
-        link = await world.service.sessions.create_link(SessionUser("ann", role, project_id))
+        link = await world.service.sessions.create_link(SessionUser("ann", role, project_id, account=OWNER))
         response = await client.get(f"/enter/{link}")
         assert (response.status_code, response.headers["location"]) == (303, "/")
         yield client

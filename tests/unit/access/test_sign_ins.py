@@ -42,8 +42,8 @@ async def sign_in_as_owner(api: ApiClient) -> Browser:
     return await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
 
 
-async def insert_legacy_sessions(api: ApiClient, key: Credentials, kind: str, names: dict[str, str]) -> None:
-    """Insert sessions or links in the format of older versions. `names` maps tokens to user names."""
+async def insert_sessions(api: ApiClient, key: Credentials, kind: str, names: dict[str, str]) -> None:
+    """Insert sessions or links without the limits of the store. `names` maps tokens to user names."""
     row = {"kind": kind, "project_id": key.project_id, "role": Role.OPERATOR, "key_sha256": hash_token(key.token)}
     row["until"] = api.clock.now() + timedelta(seconds=SHARED_LINK_TTL_S)
     rows = [{**row, "token_sha256": hash_token(token), "person": name} for token, name in names.items()]
@@ -61,11 +61,6 @@ async def test_audit_actor_always_includes_access_key(api: ApiClient, key: Crede
     assert await guest.fetch_current_user() == f"guest of {display_name}, viewer"
 
 
-async def test_legacy_session_name_includes_access_key(api: ApiClient, key: Credentials) -> None:
-    await insert_legacy_sessions(api, key, "session", {"token": "root"})
-    assert (await api.service.sessions.find_user("token")).name == f"root (key {key.ak[:8]})"
-
-
 @pytest.mark.slow
 async def test_shared_link_limit_evicts_only_links_of_same_access_key(api: ApiClient, key: Credentials) -> None:
     other = await api.service.keys.create(key.project_id)
@@ -74,7 +69,7 @@ async def test_shared_link_limit_evicts_only_links_of_same_access_key(api: ApiCl
         await sign_in_with_token(api, other.token),
         await sign_in_with_token(api, key.token),
     ]
-    await insert_legacy_sessions(api, key, "share", {str(at): f"guest of {at % 21}" for at in range(10_000)})
+    await insert_sessions(api, key, "share", {str(at): f"guest of {at % 21}" for at in range(10_000)})
     await create_sign_in_link(api, key.token, "one more", shared=True)
     assert [await browser.fetch_current_user() is not None for browser in browsers] == [True] * 3
     assert len(await api.service.sessions.list_shared_links(SessionUser("root", Role.OWNER, None))) == 1000

@@ -80,9 +80,7 @@ def test_plan_from_older_release_is_deserialized() -> None:
     current = replace(old, batches=batches, balancing=FinalBalancing(7, 1), balancing_max_s=600.0)
     stored = encode_plan(current)
     assert decode_plan(stored) == current
-    stored |= {"settling": stored.pop("balancing"), "settling_max_s": stored.pop("balancing_max_s")}
-    assert decode_plan(stored) == current
-    for key in ("settling", "settling_max_s", "rule_options"):
+    for key in ("balancing", "balancing_max_s", "rule_options"):
         del stored[key]
     for batch in stored["batches"]:
         for node in batch:

@@ -15,9 +15,8 @@ import structlog
 from shardlift.emulator.faults import create_app_with_faults
 from shardlift.emulator.testing import emulator
 from shardlift.errors import deserialize_error
-from shardlift.model import InstanceType, Simulation, Strategy, WaitKind
+from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.requests import CreateClusterRequest, NodeGroup
-from shardlift.store.codec import decode_wait
 from tests.support.api.api_client import assert_error, open_api
 from tests.support.api.api_project import NEW, OLD, ApiProject, make_api_project
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
@@ -179,35 +178,6 @@ def test_restart_check_works_without_ssh(shardlift: Callable[..., tuple[int, Any
         assert (code, out.get("ok")) == (0, True), err
         code, out, _ = shardlift("restart", "prod", "--json")
         assert (code, "--by-hand" in out["remedy"]) == (2, True)
-
-
-@pytest.mark.parametrize(
-    ("stored", "kind", "shown"),
-    [
-        (
-            "its maintenance window (...), which opens at 01:00 UTC; to go on before that, `shardlift task policy t1 --no-windows`",  # noqa: E501
-            WaitKind.WINDOW,
-            "01:00 UTC",
-        ),
-        (
-            "it is paused: `shardlift task resume t1` lets it go on",
-            WaitKind.PAUSE,
-            "`shardlift task resume t1`",
-        ),
-        (
-            "paused by its gates, closed (gate_heap: n1: 91 %): put right what loads the cluster, then `shardlift task resume t1`",  # noqa: E501
-            WaitKind.PAUSE,
-            "`shardlift task resume t1`",
-        ),
-        ("something else", WaitKind.OTHER, "something else"),
-    ],
-    ids=["window", "pause", "gates", "other"],
-)
-def test_legacy_wait_text_is_parsed_into_kind_and_actions(stored: str, kind: WaitKind, shown: str, wording) -> None:
-    wait = decode_wait(stored, None)
-    assert wait is not None
-    assert (wait.kind, shown in str(wait)) == (kind, True), str(wait)
-    assert str(wait) == wording
 
 
 @pytest.mark.slow

@@ -323,7 +323,7 @@ async def test_open_pages_and_sessions_are_limited_per_guest(world: ApiProject, 
     owner, guest = f"owner of {world.credentials.ak}", f"guest of {world.credentials.ak}"
     for number, user in enumerate((owner, *[guest] * 4)):
         row = SessionRow(
-            f"{world.credentials.ak} {number}", "session", None, 1, user, "", now + timedelta(hours=number + 1)
+            f"{world.credentials.ak} {number}", "session", None, 1, user, "", now + timedelta(hours=number + 1), user
         )
         await store.add(row, now, max_per_owner=3, max_per_link=3)
     retained = [await store.find(f"{world.credentials.ak} {number}", now) is not None for number in range(5)]

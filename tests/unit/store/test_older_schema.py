@@ -2,10 +2,12 @@
 
 import asyncio
 import io
+import os
 import shlex
 import sqlite3
 import stat
 import subprocess
+import sys
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -14,11 +16,12 @@ from typing import Any
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
+from shardlift.errors import BusyError
 from shardlift.service.home.backups import create_backup, restore_backup
 from shardlift.store import schema
 from shardlift.store.sqlite import open_database
-from shardlift.store.sqlite_schema import migrate_with_backup
 from tests.support.databases.old_schema import downgrade_database
 
 pytestmark = pytest.mark.slow
@@ -72,11 +75,17 @@ def test_migration_is_refused_while_older_process_uses_database(shardlift: Shard
     assert shardlift("project", "list")[0] == 0
 
 
-def test_server_migrates_even_if_older_command_is_running(old_home: Path) -> None:
-    """A forgotten `task watch` must not keep a new server from starting, which would block all upgrades."""
-    with _simulate_older_process(old_home):
-        migrate_with_backup(old_home / "shardlift.db", is_server=True)
-    assert _read_schema_version(old_home / "shardlift.db") == schema.get_latest_revision()
+async def test_server_does_not_migrate_while_older_command_is_running(old_home: Path) -> None:
+    with _simulate_older_process(old_home), pytest.raises(BusyError, match="must migrate the database first"):
+        async with open_home_service(Settings(home=old_home), role="serve"):
+            pass
+    assert _read_schema_version(old_home / "shardlift.db") == "0007"
+
+
+def test_processes_that_start_together_all_open_database(old_home: Path) -> None:
+    command = (sys.executable, "-m", "shardlift", "project", "list")
+    processes = [subprocess.Popen(command, env={**os.environ, "SHARDLIFT_HOME": str(old_home)}) for _ in range(4)]
+    assert [process.wait() for process in processes] == [0] * 4
 
 
 async def test_concurrent_opens_migrate_database_once(old_home: Path) -> None:

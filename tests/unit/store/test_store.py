@@ -13,11 +13,10 @@ from sqlalchemy import create_engine, select
 
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
-from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
+from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook
 from shardlift.store import postgresql
 from shardlift.store.changes import Subscription, read_revisions
 from shardlift.store.cluster_status import mark_cluster_available, require_idle, start_cluster_removal
-from shardlift.store.codec import encode_wait
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
@@ -103,29 +102,6 @@ async def test_wait_times_out_despite_spurious_wakeups(disturbance: str, tmp_pat
                     async with database.write():
                         pass
         assert await waiting == mark
-
-
-async def test_legacy_plain_text_wait_reason_is_shown(lab: SimulationLab) -> None:
-    """Earlier versions stored the wait reason as plain text instead of structured data.
-
-    test_legacy_requests.py covers the texts that map to a known wait kind.
-    """
-    old = "it waits for something that no later release knows"
-    task = await lab.submit_upgrade()
-    async with lab.service.store.database.write() as connection:
-        await connection.exec_driver_sql("UPDATE task SET paused = 1, at_rest = 1, waiting_for = ?", (old,))
-    now = await lab.reload_task(task)
-    assert (now.blocked_by, now.waits.kind, now.waits.actions) == (old, WaitKind.OTHER, ())
-
-
-async def test_unknown_wait_kind_from_newer_release_is_tolerated(lab: SimulationLab) -> None:
-    """Two releases run side by side during an update, and the newer one can store unknown wait kinds."""
-    task = await lab.submit_upgrade()
-    newer = encode_wait(Wait(WaitKind.GATES, "the moon")).replace('"gates"', '"moon"')
-    async with lab.service.store.database.write() as connection:
-        await connection.exec_driver_sql("UPDATE task SET waiting_for = ?", (newer,))
-    now = await lab.reload_task(task)
-    assert (now.waits.reason, now.waits.kind) == ("the moon", WaitKind.OTHER)
 
 
 async def test_change_counter_always_changes_while_postgresql_is_disconnected() -> None:
@@ -217,17 +193,17 @@ async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLa
     assert [await store.find(row.token_sha256, now) for row in rows] == [None, *rows[1:]]
     assert [await store.remove(rows[1].token_sha256) for _ in range(2)] == [True, False]
     assert await store.find(rows[2].token_sha256, now + timedelta(hours=4)) is None
-    wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1))
+    wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1), account="ann")
     await store.add(wall, now, max_per_owner=10, max_per_link=10)
     await store.extend_expiry("wall", now + timedelta(days=2))
-    await store.remove_all(["screen"], SessionOwner("", "", "guest of bob"))
+    await store.remove_all(["screen"], SessionOwner("", "bob"))
     assert await store.find("wall", now + timedelta(days=1)) is not None
-    await store.remove_all(["screen"], SessionOwner("", "owner", "guest of ann"))
+    await store.remove_all(["screen"], SessionOwner("", "ann"))
     assert await store.find("wall", now) is None
     for at, (name, link) in enumerate((("w", "other"), ("x", "link"), ("y", "link"), ("z", "link")), 1):
         guest = replace(rows[0], token_sha256=name, kind="guest", link_sha256=link, until=now + timedelta(hours=at))
         await store.add(guest, now, max_per_owner=9, max_per_link=2)
-    whose = SessionOwner(hash_token((await lab.service.keys.rotate(key.ak)).token), "", "")
+    whose = SessionOwner(hash_token((await lab.service.keys.rotate(key.ak)).token), "")
     assert {row.token_sha256 for row in await store.list_by_kind(["guest"], whose, now)} == {"w", "y", "z"}
     await store.remove_all(["guest"], whose, "link")
     assert [row.token_sha256 for row in await store.list_by_kind(["guest"], whose, now)] == ["w"]

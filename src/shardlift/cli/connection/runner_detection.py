@@ -81,8 +81,7 @@ class LockFileRunnerDetector(RunnerDetector):
 def _is_lease_owner_alive(owner: str | None) -> bool:
     """Return whether the process that holds an unexpired cluster lease may still be running.
 
-    The owner can be an older Shardlift release or a command on another host. A process on another host is assumed to be
-    alive.
+    A process on another host is assumed to be alive.
     """
     if owner is None:
         return False

@@ -115,7 +115,7 @@ class VerifiedDocument(Document):
     newest_id: int | None = Field(description="The last valid record, or null")
     problem: str = Field(description="Why the first invalid record does not match; empty if all are valid")
     problem_id: int | None = Field(description="ID of that record, or null")
-    undigested: int = Field(description="Number of records that an older server wrote without digests")
+    undigested: int = Field(description="Number of records that were stored without digests")
 
 
 class AuditPage(Document):

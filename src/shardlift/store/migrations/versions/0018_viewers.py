@@ -8,7 +8,7 @@ down_revision = "0017"
 
 
 def upgrade() -> None:
-    # Prevent an older process from giving a read-only key a regular token during rotation (see `store.keys`).
+    # The token digest of a read-only key starts with a dash (see `store.keys`).
     marked = sa.CheckConstraint("NOT viewer OR token_sha256 LIKE '-%'", name="ck_access_key_viewer")
     op.add_column("access_key", sa.Column("viewer", sa.Boolean(), marked, server_default=sa.false(), nullable=False))
     op.add_column("session", sa.Column("account", sa.String(length=64), server_default="", nullable=False))

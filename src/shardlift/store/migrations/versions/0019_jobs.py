@@ -1,17 +1,19 @@
 """Replace routes with jobs, and track tasks whose hosts are not yet prepared."""
 
+from typing import Any
+
 import sqlalchemy as sa
 from alembic import op
-
-from shardlift.store.earlier_paths import convert_routes_to_jobs
 
 revision = "0019"
 down_revision = "0018"
 
+_OPTIONS = ("reindex", "snapshot", "batch_size")  # A route stores these in its policy.
+_SENTINEL_YEAR = 9000  # The year of `look_at` while a route waits for another one.
+
 
 def upgrade() -> None:
-    # An older process would run an unprepared task without a rehearsal. To start it, that process must clear `at_rest`,
-    # which this constraint prevents.
+    # A task cannot start before its hosts are prepared.
     unbegun = sa.CheckConstraint("to_prepare IS NULL OR at_rest", name="ck_task_to_prepare")
     op.add_column("task", sa.Column("to_prepare", sa.String(length=16), unbegun, nullable=True))
     op.create_table(
@@ -48,3 +50,40 @@ def upgrade() -> None:
         "uq_job_running", "job", ["cluster_id", "kind"], unique=True, sqlite_where=active, postgresql_where=active
     )
     convert_routes_to_jobs(op.get_bind())
+
+
+def convert_routes_to_jobs(connection: sa.Connection) -> None:
+    """Convert each `route` row to a job. The ID is preserved, because snapshot names contain it."""
+    metadata = sa.MetaData()
+    job, route, hop = (sa.Table(name, metadata, autoload_with=connection) for name in ("job", "route", "route_hop"))
+    for row in connection.execute(sa.select(route).order_by(route.c.sequence)).all():
+        hops = connection.execute(sa.select(hop).where(hop.c.route_id == row.id).order_by(hop.c.position))
+        values = _build_job_row(row, list(hops))
+        running = (job.c.cluster_id == row.cluster_id, job.c.kind == "UPGRADE", job.c.status == "RUNNING")
+        if row.status == "RUNNING" and connection.scalar(sa.select(job.c.id).where(*running)) is not None:
+            values |= {"status": "ABORTED", "ended_at": row.created_at}  # a cluster has only one running path
+        connection.execute(sa.insert(job).values(values))
+    connection.execute(sa.delete(hop))
+    connection.execute(sa.delete(route))
+
+
+def _build_job_row(row: sa.Row[Any], hops: list[sa.Row[Any]]) -> dict[str, object]:
+    tasks = [hop.task_id for hop in hops if hop.task_id is not None]
+    request = {name: getattr(row, name) for name in ("cluster_id", "strategy", "agency", "backup_check", "load_check")}
+    policy = {name: value for name, value in row.policy.items() if name not in _OPTIONS}
+    copied = ("id", "cluster_id", "project_id", "status", "after", "waiting_for", "created_at", "ended_at")
+    return {name: getattr(row, name) for name in copied} | {
+        "kind": "UPGRADE",
+        "request": request
+        | {"image": hops[-1].image_id, "batch_size": row.policy.get("batch_size", 1), "policy": policy},
+        "images": [hop.image_id for hop in hops],
+        "task_ids": tasks,
+        "task_id": tasks[-1] if tasks else None,
+        "rebuilds": [],
+        "reindex": row.policy.get("reindex", False),
+        "snapshot": row.policy.get("snapshot", False),
+        "aborting": False,
+        "look_at": None if row.look_at is None or row.look_at.year >= _SENTINEL_YEAR else row.look_at,
+        "progress": {},
+        "act": {},
+    }

@@ -8,6 +8,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 import sqlalchemy as sa
@@ -39,6 +40,8 @@ def upgrade() -> None:
     connection = op.get_bind()
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("PRAGMA secure_delete = ON")
+    # A route can have a host command too.
+    import_module("shardlift.store.migrations.versions.0019_jobs").convert_routes_to_jobs(connection)
     table = op.create_table(
         "host_command",
         sa.Column("id", sa.String(32), primary_key=True),

@@ -1,0 +1,100 @@
+"""Tests for the stored formats that migration 0033 converts, and that no recorded state directory contains."""
+
+import json
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from shardlift.backends.composite import open_home_service
+from shardlift.config.settings import Settings
+from shardlift.model import Task, Wait, WaitKind
+from shardlift.store.jobs import JobStore
+from tests.support.databases.old_state_dirs import unpack_state_dir
+
+pytestmark = pytest.mark.slow
+
+_OF_TASK = {"task_id": "t1"}
+
+
+@contextmanager
+def edit_recorded_database(state_dir: Path) -> Iterator[sqlite3.Connection]:
+    unpack_state_dir("7dba942f", state_dir)
+    with closing(sqlite3.connect(state_dir / "shardlift.db")) as database, database:
+        yield database
+
+
+async def load_migrated_task(state_dir: Path) -> Task:
+    async with open_home_service(Settings(home=state_dir)) as service:
+        (task,) = (await service.list_tasks((await service.load_cluster("drain")).id)).items
+        return task
+
+
+@pytest.mark.parametrize(
+    ("stored", "wait"),
+    [
+        (
+            "its maintenance window, at 01:00 UTC; to go on before that, `shardlift task policy t1 --no-windows`",
+            Wait(WaitKind.WINDOW, "its maintenance window, at 01:00 UTC", _OF_TASK),
+        ),
+        (
+            "it is paused: `shardlift task resume t1` lets it go on",
+            Wait(WaitKind.PAUSE, "an operator to resume it", _OF_TASK),
+        ),
+        (
+            "paused by its gates, closed (n1): put right what loads the cluster, then `shardlift task resume t1`",
+            Wait(
+                WaitKind.PAUSE,
+                "an operator to reduce the load and resume the task; its gates were closed (n1)",
+                _OF_TASK,
+            ),
+        ),
+        ("something else", Wait(WaitKind.OTHER, "something else")),
+    ],
+    ids=["window", "pause", "gates", "other"],
+)
+async def test_plain_text_wait_gets_its_kind(fast_home: Path, stored: str, wait: Wait) -> None:
+    with edit_recorded_database(fast_home) as database:
+        database.execute("UPDATE task SET waiting_for = ?", (stored,))
+    assert (await load_migrated_task(fast_home)).between_nodes == wait
+
+
+async def test_route_beside_jobs_becomes_a_job_with_a_hidden_host_command(fast_home: Path) -> None:
+    policy = json.dumps({"host_command": ["/bin/deploy", "password"], "snapshot": True})
+    with edit_recorded_database(fast_home) as database:
+        database.execute(
+            "INSERT INTO route (id, cluster_id, project_id, status, agency, backup_check, load_check, policy,"
+            " created_at) SELECT 'late', id, project_id, 'RUNNING', '', 1, 1, ?, created_at FROM cluster"
+            " WHERE name = 'drain'",
+            (policy,),
+        )
+        database.execute("INSERT INTO route_hop VALUES ('late', 0, 'image', NULL)")
+    async with open_home_service(Settings(home=fast_home)) as service:
+        job = await JobStore(service.store.database).get("late")
+        assert await service.host_commands.read(job.request.policy) == ("/bin/deploy", "password")
+    assert job.request.policy.host_command == ("/bin/deploy", "***")
+    assert job.images == ("image",)
+    assert job.request.snapshot
+
+
+async def test_only_outdated_sessions_are_deleted(fast_home: Path) -> None:
+    with edit_recorded_database(fast_home) as database:
+        ak, key = database.execute("SELECT ak, token_sha256 FROM access_key").fetchone()
+        name = f"ann (key {ak[:8]})"
+        rows = [
+            ("kept account", "session", 4, "root", "", "owner"),
+            ("kept guest", "guest", 1, f"guest of {name}", key, ""),
+            ("kept key", "session", 2, name, key, ""),
+            ("no owner", "share", 1, "guest of ann", "", ""),
+            ("no key in the name", "session", 2, "root", key, ""),
+            ("another key in the name", "session", 2, "root (key 00000000)", key, ""),
+            ("guest without its kind", "session", 1, f"guest of {name}", key, ""),
+        ]
+        database.execute("DELETE FROM session")
+        columns = "token_sha256, kind, role, person, key_sha256, account, until"
+        database.executemany(f"INSERT INTO session ({columns}) VALUES (?, ?, ?, ?, ?, ?, '2999-01-01')", rows)
+    async with open_home_service(Settings(home=fast_home)) as service:
+        kept = await service.store.database.lookup("SELECT token_sha256 FROM session ORDER BY 1", {})
+    assert kept == [("kept account",), ("kept guest",), ("kept key",)]
