@@ -1,19 +1,23 @@
 """Middleware that gives each request an ID, an audit record and an anonymous caller.
 
-An unhandled exception becomes a 500 response.
+An unhandled exception becomes a 500 response. A CLI with a different API revision is refused.
 """
 
 import secrets
 from contextlib import nullcontext
 
 import structlog
+from starlette.datastructures import Headers
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from shardlift.access.audit import AuditEntry, use_audit_entry
 from shardlift.access.permissions import use_access_level
 from shardlift.engine.logins import act_as_operator
+from shardlift.errors import ShardliftError
+from shardlift.model.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 from shardlift.server.audit import write_audit_record
-from shardlift.server.errors import SERVER_ERROR, ApiError
+from shardlift.server.errors import BAD_PARAMETER, SERVER_ERROR, ApiError
 
 # Pages can load scripts, styles and images only from this server, and cannot be embedded in a frame.
 _CONTENT_SECURITY_POLICY = (
@@ -26,6 +30,7 @@ _SECURITY_HEADERS = (
     (b"x-content-type-options", b"nosniff"),
     (b"referrer-policy", b"no-referrer"),
 )
+_REVISION = (REVISION_HEADER.lower().encode(), str(API_REVISION).encode())
 
 _log = structlog.get_logger(__name__)
 
@@ -54,12 +59,15 @@ class RequestContextMiddleware:
                 started = True
                 await write_audit_record(scope, entry, message["status"])  # before the client can see the response
                 message["headers"] = [*message["headers"], *_SECURITY_HEADERS, (b"x-request-id", request_id.encode())]
+                if interface == "native":
+                    message["headers"].append(_REVISION)
             await send(message)
 
+        refusal = _build_revision_refusal(Headers(scope=scope)) if interface == "native" else None
         may_be_poll = scope["method"] in {"GET", "HEAD"}
         with use_audit_entry(entry), use_access_level(), nullcontext() if may_be_poll else act_as_operator():
             try:
-                await self._app(scope, receive, audit_and_send)
+                await (refusal or self._app)(scope, receive, audit_and_send)
             except Exception:
                 late = started
                 logs_errors = scope["app"].state.logs_errors
@@ -70,3 +78,16 @@ class RequestContextMiddleware:
                     await ApiError(SERVER_ERROR, detail).to_response()(scope, receive, audit_and_send)
                 if late or not logs_errors:
                     raise  # once the response has started, only closing the connection signals the error
+
+
+def _build_revision_refusal(headers: Headers) -> Response | None:
+    """Return the response that refuses a CLI with a different API revision, or None for any other client.
+
+    Scripts and SDKs send no revision. A CLI without one is recognized by the user name that it sends to a local server.
+    """
+    revision = headers.get(REVISION_HEADER)
+    if revision == str(API_REVISION) or (revision is None and "x-shardlift-user" not in headers):
+        return None
+    message, remedy = describe_revision_mismatch("the server", server=str(API_REVISION), command=revision)
+    error = ShardliftError(message, remedy=remedy)
+    return ApiError(BAD_PARAMETER, error.explanation, error.as_dict()).to_response()

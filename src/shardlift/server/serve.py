@@ -23,6 +23,7 @@ from shardlift.config.settings import Settings
 from shardlift.config.state_dir import hold_server_lock, prepare_state_dir, write_private_file
 from shardlift.errors import UsageError
 from shardlift.execution.executor import StepEvent
+from shardlift.model.api_revision import API_REVISION
 from shardlift.model.values.addresses import build_url
 from shardlift.processes.identity import read_process_start_token
 from shardlift.server import connections, http_server
@@ -179,5 +180,6 @@ def _write_server_info(state_dir: Path, url: str, server: _Server) -> None:
         "url": url,
         "address": server.get_local_url(),
         "owner_token": server.owner_token,
+        "api_revision": API_REVISION,
     }
     write_private_file(state_dir / "serve.json", json.dumps(info))

@@ -13,13 +13,17 @@ from shardlift.cli.connection.client import NativeApiClient, ServerConnection
 from shardlift.cli.main import run
 from shardlift.emulator.testing import emulator
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 
 JSON = "application/json"
 
 
 @contextmanager
-def serve_responses(*responses: tuple[int, dict[str, str], bytes]):
-    """Run a server that returns the given responses in order. Yield its URL and the list of received requests."""
+def serve_responses(*responses: tuple[int, dict[str, str], bytes], revision: int | None = API_REVISION):
+    """Run a server that returns the given responses in order. Yield its URL and the list of received requests.
+
+    It sends `revision` as its API revision, unless that is None.
+    """
     waiting, received = list(responses), []
 
     class Handler(BaseHTTPRequestHandler):
@@ -29,8 +33,13 @@ def serve_responses(*responses: tuple[int, dict[str, str], bytes]):
             self.send_response(status)
             for name, value in {"Content-Length": str(len(body)), **headers}.items():
                 self.send_header(name, value)
+            if revision is not None:
+                self.send_header(REVISION_HEADER, str(revision))
             self.end_headers()
             self.wfile.write(body)
+
+        def do_POST(self):
+            self.do_GET()
 
         def log_message(self, *_):
             """Suppress request logging to stderr."""
@@ -141,12 +150,6 @@ def test_server_errors_preserve_type_value_and_remedy():
     assert (raised.value.remedy, raised.value.value) == ("look", "x")
 
 
-def test_unknown_endpoint_suggests_outdated_server(wording):
-    with serve_responses((404, {}, b"{}")) as (url, _), pytest.raises(ShardliftError, match=r"\b404\b") as raised:
-        make_client(url).get("audit", "verification")
-    assert raised.value.remedy == wording
-
-
 @pytest.mark.parametrize(
     "answer",
     [
@@ -169,6 +172,49 @@ def test_unexpected_response_raises_error_with_remedy(answer, wording):
 def test_response_from_non_shardlift_server_raises_error(answer):
     with serve_responses(answer) as (url, _), pytest.raises(ShardliftError):
         make_client(url).fetch_all("clusters")
+
+
+_OK = (200, {}, b"{}")
+_NO_ROUTE = (404, {}, b'{"errCode": "CSS.0016"}')
+
+
+@pytest.mark.parametrize("answer", [_OK, _NO_ROUTE])
+@pytest.mark.parametrize(("revision", "outdated"), [(None, "the server"), (API_REVISION + 1, "this command")])
+def test_server_with_different_revision_is_refused(answer, revision, outdated):
+    with serve_responses(answer, revision=revision) as (url, _), pytest.raises(ShardliftError) as raised:
+        make_client(url).get("clusters")
+    assert raised.value.remedy.startswith(f"update {outdated} ")
+
+
+@pytest.mark.parametrize("answer", [_OK, _NO_ROUTE, (502, {}, b"Bad Gateway")])
+def test_server_without_revision_receives_no_change(answer):
+    with serve_responses(answer, _OK, revision=None) as (url, received), pytest.raises(ShardliftError):
+        make_client(url).post("tasks", "shop", "abort")
+    assert [request.command for request in received] == ["GET"]
+
+
+def test_change_is_sent_once_the_revision_is_known():
+    with serve_responses(_NO_ROUTE, _OK, _OK) as (url, received):
+        client = make_client(url)
+        client.post("tasks", "shop", "pause")
+        client.post("tasks", "shop", "resume")
+    assert [request.command for request in received] == ["GET", "POST", "POST"]
+
+
+def test_revision_of_a_read_needs_no_extra_request():
+    with serve_responses(_OK, _OK) as (url, received):
+        client = make_client(url)
+        client.get("tasks", "shop")
+        client.post("tasks", "shop", "pause")
+    assert [request.command for request in received] == ["GET", "POST"]
+
+
+def test_proxy_error_is_not_reported_as_a_different_revision():
+    with (
+        serve_responses((502, {}, b"Bad Gateway"), revision=None) as (url, _),
+        pytest.raises(ShardliftError, match="returned 502"),
+    ):
+        make_client(url).get("clusters")
 
 
 @pytest.mark.parametrize("url", ["", "shardlift:8450", "file:///etc/passwd", "http://", "http://[", "http://a:b@host"])

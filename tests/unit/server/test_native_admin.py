@@ -11,6 +11,7 @@ import httpx
 import pytest
 from sqlalchemy import create_engine
 
+from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.model.requests import Credentials
 from shardlift.service.home.profile import ensure_first_project, read_credentials
 from shardlift.store import schema
@@ -54,6 +55,7 @@ async def call_api(
     if who is not None:
         return await api.call(who, method, f"/api/v1{path}", body=content)
     headers = {"X-Auth-Token": str(api.app.state.owner_token), "X-Shardlift-User": "alice"}
+    headers[REVISION_HEADER] = str(API_REVISION)
     return await api.send(method, f"{BASE}/api/v1{path}", headers, content)
 
 

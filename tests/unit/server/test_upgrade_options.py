@@ -168,7 +168,7 @@ class OptionSender:
 
 
 async def send_as_owner(world: ApiProject, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
-    headers = {"X-Auth-Token": world.api.app.state.owner_token, "X-Shardlift-User": "root"}
+    headers = {"X-Auth-Token": world.api.app.state.owner_token}
     response = await Browser(world.api).request(method, path, content=body, headers=headers | {"accept": "*/*"})
     return response.status_code, response.content
 

@@ -17,6 +17,7 @@ from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, Proxy
 from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
 from shardlift.messages.remedy import advise
+from shardlift.model.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 lazy from shardlift.model.values.addresses import format_host_port, parse_http_url
 
 if TYPE_CHECKING:
@@ -33,6 +34,8 @@ _PAGE_SIZE = 100
 PROGRESS_INTERVAL_S = 1.0
 _RETRY_DELAYS_S = (0.5, 2.0)  # before the second and the third attempt
 _RETRYABLE_STATUSES = {HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
+_PROBE_PATH = "/api/v1/"  # has no route, but the 404 response carries the API revision
+_CHECK_URL = "check that --url points to a Shardlift server"
 
 
 class ApiConnection(Protocol):
@@ -147,17 +150,10 @@ class NativeApiClient:
         message = f"{self._application.name} returned {status}: {document.get('error_msg') or 'no reason given'}"
         if status in _RETRYABLE_STATUSES:
             return RetryableRequestError(message, remedy="try again later")
-        return ShardliftError(
-            message,
-            remedy="if the server runs an older version of Shardlift than this command, restart it with this "
-            "version; otherwise, check that --url points to a Shardlift server",
-        )
+        return ShardliftError(message, remedy=_CHECK_URL)
 
     def _make_bad_response_error(self, description: str) -> ShardliftError:
-        return ShardliftError(
-            f"{self._application.name} returned {description}",
-            remedy="check that --url points to a Shardlift server of this version",
-        )
+        return ShardliftError(f"{self._application.name} returned {description}", remedy=_CHECK_URL)
 
 
 class _NoRedirect(HTTPRedirectHandler):
@@ -168,9 +164,10 @@ class _NoRedirect(HTTPRedirectHandler):
 
 
 class ServerConnection:
-    """An HTTP connection to a Shardlift server.
+    """An HTTP connection to a Shardlift server, which refuses a server with a different API revision.
 
     Set `own` when connecting to the state directory's local server, so that requests bypass any HTTP proxy.
+    `revision` is the server's API revision, if it is already known.
     """
 
     def __init__(
@@ -180,6 +177,7 @@ class ServerConnection:
         tls: ssl.SSLContext | None = None,
         *,
         own: bool = False,
+        revision: int | None = None,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         try:
@@ -194,25 +192,50 @@ class ServerConnection:
                 remedy="specify a URL such as https://shardlift:8450",
             )
         self.sleep = sleep
-        self._headers = headers
+        self._headers = {**headers, REVISION_HEADER: str(API_REVISION)}
+        self._has_same_revision = revision == API_REVISION
         handlers: list[BaseHandler] = [_NoRedirect(), HTTPSHandler(context=tls)]
         self._opener = build_opener(*handlers, *([ProxyHandler({})] if own else []))
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+        if method != "GET" and not self._has_same_revision:
+            # A server without a revision would carry out the request instead of refusing it.
+            probe = self._exchange("GET", _PROBE_PATH, None)
+            if not self._has_same_revision:
+                return probe  # an error from a proxy or another program
+        return self._exchange(method, path, body)
+
+    def _exchange(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         headers = {**self._headers, **({} if body is None else {"Content-Type": "application/json"})}
         request = Request(self.name + path, body, headers, method=method)  # noqa: S310  (the scheme is checked above)
         try:
             with self._opener.open(request, timeout=get_request_timeout_s(method, path)) as response:
-                status = response.status
+                status, revision = response.status, response.headers[REVISION_HEADER]
                 text = response.read(_RESPONSE_MAX_BYTES + 1)
         except HTTPError as error:
             with error:
-                return error.code, error.read(_RESPONSE_MAX_BYTES)
+                status, revision = error.code, error.headers[REVISION_HEADER]
+                text = error.read(_RESPONSE_MAX_BYTES)
         except (OSError, HTTPException) as error:  # URLError is an OSError
             raise self._make_connection_error(error.reason if isinstance(error, URLError) else error) from None
         if len(text) > _RESPONSE_MAX_BYTES:
             raise ShardliftError(f"{self.name} sent a response larger than {_RESPONSE_MAX_BYTES >> 20} MiB")
+        self._verify_revision(revision, status, text)
         return status, text
+
+    def _verify_revision(self, revision: str | None, status: int, text: bytes) -> None:
+        """Raise ShardliftError unless a response has this command's revision, or is an error from another program."""
+        self._has_same_revision = revision == str(API_REVISION)
+        if self._has_same_revision:
+            return
+        is_error = status >= HTTPStatus.MULTIPLE_CHOICES
+        if revision is None and is_error and "errCode" not in (_parse_json_object(text) or {}):
+            return
+        message, remedy = describe_revision_mismatch(self.name, server=revision, command=str(API_REVISION))
+        if revision is None and not is_error:  # any web server can send this
+            message = f"{self.name} sent no API revision, so it is an older Shardlift server or another program"
+            remedy = f"{remedy}; or {_CHECK_URL}, and that no proxy removes the header {REVISION_HEADER}"
+        raise ShardliftError(message, remedy=remedy)
 
     def send_with_progress(self, path: str, body: bytes, on_poll: Callable[[], None]) -> tuple[int, bytes]:
         future: Future[tuple[int, bytes]] = Future()

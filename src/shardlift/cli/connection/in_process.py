@@ -23,6 +23,7 @@ from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.config.settings import load_settings
 from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.remedy import advise
+from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.bare_app import create_bare_app
@@ -158,7 +159,11 @@ class _LazyApp:
 
     def _build_asgi_scope(self, method: str, address: str, body_bytes: int) -> Scope:
         path, _, query = address.partition("?")
-        headers = {b"x-auth-token": self._app.state.owner_token, b"x-shardlift-user": get_os_username()}
+        headers = {
+            b"x-auth-token": self._app.state.owner_token,
+            b"x-shardlift-user": get_os_username(),
+            REVISION_HEADER.lower().encode(): str(API_REVISION),
+        }
         if body_bytes:
             headers[b"content-length"] = str(body_bytes)
         return {

@@ -27,7 +27,8 @@ def find_local_server(state_dir: Path) -> ServerConnection | None:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a default context would load the system's CAs for each request
     # The PID check has already identified the process at this local address, so skip certificate verification.
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-    return ServerConnection(address, {"X-Auth-Token": token, "X-Shardlift-User": get_os_username()}, tls, own=True)
+    headers = {"X-Auth-Token": token, "X-Shardlift-User": get_os_username()}
+    return ServerConnection(address, headers, tls, own=True, revision=info.get("api_revision"))
 
 
 def get_os_username() -> str:
