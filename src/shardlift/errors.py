@@ -77,7 +77,7 @@ class ShardliftError(Exception):
     def _serialize_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
         """Serialize findings, with their commands in a separate list.
 
-        The commands are kept separate because released clients reject unknown fields in a finding. See `list_findings`.
+        `list_findings` joins them again.
         """
         commands = dict.fromkeys(
             (*get_commands(self.remedy), *(line for finding in findings for line in finding.commands))

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
-from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
+from pydantic import Field, ValidationError, ValidationInfo, field_validator
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from shardlift.config.environment_file import find_exported_variables, parse_environment_file
@@ -24,13 +24,6 @@ from shardlift.errors import UsageError
 from shardlift.model.values import normalize_keyword, parse_comma_list
 from shardlift.model.values.numbers import parse_duration, parse_rate, parse_retention_days, parse_size
 from shardlift.model.values.paths import expand_path
-
-# Renamed settings. The old variables still work, with a warning.
-OLD_NAMES = {
-    "SHARDLIFT_LEASE_S": "cluster_lease_s",
-    "SHARDLIFT_LEASE_RENEW_S": "cluster_lease_renew_s",
-    "SHARDLIFT_LEASE_TIMEOUT_S": "retention_lease_timeout_s",
-}
 
 # Variables that are not settings. They are for the CLI, for scripts that Shardlift runs, and for tests.
 _OTHER_NAMES = frozenset(
@@ -283,18 +276,6 @@ class Settings(BaseSettings):
     )
     cluster_lease_renew_s: float = Field(default=2, gt=0, description="interval between renewals of a cluster lease")
 
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_old_names(cls, given: dict[str, object]) -> dict[str, object]:
-        in_file = {f"SHARDLIFT_{name}".upper(): value for name, value in given.items()}
-        named = ((name, os.environ.get(name) or in_file.get(name)) for name in OLD_NAMES)
-        old = {name: value for name, value in named if value not in (None, "")}
-        for name in old:
-            warn_once(
-                f"the setting {name} has been renamed to {_format_variable_name(OLD_NAMES[name])}; please update it"
-            )
-        return {OLD_NAMES[name]: value for name, value in old.items()} | given
-
     @field_validator("*", mode="before")
     @classmethod
     def _parse_value(cls, value: object, info: ValidationInfo) -> object:
@@ -382,7 +363,7 @@ def _format_variable_name(field: object) -> str:
 def warn_about_unknown_settings(names: Iterable[str]) -> None:
     """Print a warning for each unrecognized `SHARDLIFT_*` variable."""
     known = {_format_variable_name(field) for field in Settings.model_fields}
-    for name in sorted({name.upper() for name in names} - known - _OTHER_NAMES - OLD_NAMES.keys()):
+    for name in sorted({name.upper() for name in names} - known - _OTHER_NAMES):
         if name.startswith("SHARDLIFT_"):
             near = get_close_matches(name, known, 1)
             hint = f"did you mean {near[0]}?" if near else "`shardlift docs settings` lists all settings"

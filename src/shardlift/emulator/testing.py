@@ -15,13 +15,13 @@ import urllib.error
 import urllib.parse
 import urllib.request
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import structlog
 
-from shardlift.config.settings import OLD_NAMES, Settings
+from shardlift.config.settings import Settings
 from shardlift.emulator.server import IMAGE, NAME, ConnectionDetails, EmulatorOptions, get_min_data_nodes, run_emulator
 from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.errors import ShardliftError, UsageError
@@ -159,10 +159,9 @@ def emulator(
     """Run a server with a green simulated cluster in a thread, on a free port of 127.0.0.1.
 
     See docs/emulator.md for the options. The default is three nodes, or two per zone with `strict`. `settings` accepts
-    the fields of `Settings`, including their deprecated names. Raises ShardliftError if the server fails to start or
-    stop.
+    the fields of `Settings`. Raises ShardliftError if the server fails to start or stop.
     """
-    settings = {_resolve_setting_name(name): value for name, value in settings.items()}
+    _warn_about_unknown_settings(settings)
     options = EmulatorOptions(
         image=image,
         groups=(
@@ -198,18 +197,12 @@ def renew(css: Emulator) -> None:
     _threads[css.url].empty_audit_log()
 
 
-def _resolve_setting_name(name: str) -> str:
-    """Return the current name of a setting, warning if the given name is deprecated or unknown."""
-    new = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
-    if new != name:
-        warnings.warn(
-            f"the setting {name} has been renamed to {new}; please update it", DeprecationWarning, stacklevel=5
-        )
-    elif name not in Settings.model_fields:
-        warnings.warn(
-            f"unknown setting {name} has no effect; `shardlift docs settings` lists all settings", stacklevel=5
-        )
-    return new
+def _warn_about_unknown_settings(names: Iterable[str]) -> None:
+    for name in names:
+        if name not in Settings.model_fields:
+            warnings.warn(
+                f"unknown setting {name} has no effect; `shardlift docs settings` lists all settings", stacklevel=5
+            )
 
 
 def _configure_quiet_logging() -> None:

@@ -85,7 +85,7 @@ def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str,
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the findings in an error or hop document, with the `commands`, `details` and `timing` of each.
 
-    The server sends them in separate lists, because released clients reject unknown fields in these findings.
+    The server sends them in separate lists, next to the findings.
     """
     findings = document.get("findings") or ()
     for key, name in (("finding_details", "details"), ("finding_timings", "timing")):

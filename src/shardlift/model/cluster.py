@@ -140,13 +140,5 @@ class Cluster:
         raise KeyError(name)
 
     def find_node(self, ref: str) -> Node | None:
-        """Return the node with the given ID or name, or None. Legacy node names are also accepted."""
-        matches = (
-            node for name in (ref, normalize_node_name(ref)) for node in self.nodes if name in (node.id, node.name)
-        )
-        return next(matches, None)
-
-
-def normalize_node_name(name: str) -> str:
-    """Convert a legacy master or client node name to the current format. Other names are returned unchanged."""
-    return name.replace("-ess-master-emn-", "-ess-master-esn-").replace("-ess-client-ecn-", "-ess-client-esn-")
+        """Return the node with the given ID or name, or None."""
+        return next((node for node in self.nodes if ref in (node.id, node.name)), None)

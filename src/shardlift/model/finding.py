@@ -78,7 +78,7 @@ class Finding:
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Finding:
-        """Deserialize the output of `as_dict`, ignoring unknown fields that a newer server may send."""
+        """Deserialize the output of `as_dict`."""
         remedy = Remedy(data["remedy"], data.get("commands", ()))
         severity = Severity(data["severity"])
         details = tuple(data.get("details", ()))
@@ -87,7 +87,7 @@ class Finding:
         return cls(data["rule"], severity, *texts, details=details, timing=timing, afterward=data.get("afterward", ""))
 
     def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
-        """Serialize the finding. Without `commands`, it has only the fields that all clients accept in an error."""
+        """Serialize the finding. Without `commands`, it has only the six fields of a finding in an error."""
         return {
             "rule": self.rule,
             "severity": str(self.severity),

@@ -10,8 +10,10 @@ from shardlift.cli.display.check import render_check_report
 from shardlift.execution.executor import StepEvent
 from shardlift.model import EngineKind, InstanceType, Task, TaskStatus
 from shardlift.model.requests import MigrateRequest
+from shardlift.server.native.check_summaries import attach_summary
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.simulator.builder import make_sim_image
+from shardlift.summary.check_loader import summarize_move_check
 from tests.support.clusters.worlds import SimulationLab, open_lab
 from tests.support.tasks.node_moves import assert_moved
 
@@ -119,7 +121,8 @@ async def test_temporary_master_appears_in_plan_and_node_list(
     assert {node.spare for node in report.plan.nodes if node.has_temporary_master} == {SPARE_NAME}
     assert report.forecast is not None
     assert report.forecast.copies == 0
-    shown = CheckAnswer.model_validate(report).model_dump(mode="json")
+    summary = await summarize_move_check(lab.service, lab.cluster, make_spread_request(lab), report)
+    shown = attach_summary(CheckAnswer.model_validate(report), summary).model_dump(mode="json")
     render_check_report(shown, lab.cluster.name).print()
     assert f"temporary master {SPARE_NAME} runs in {report.plan.nodes[0].to_zone}" in capsys.readouterr().out
     planned = shown["plan"]

@@ -43,7 +43,7 @@ def test_comparison_lists_changed_defaults_and_passes_gate(
     comparison = shop.run_comparison(fast_home, tmp_path, TARGETS[engine], *options)
 
     changes = comparison["changed_defaults"]
-    print(*(change["description"] for change in changes), sep="\n")
+    print(*changes, sep="\n")
     recorded = {change.setting for change in diff_defaults(*(load_recording()[name] for name in _RECORDED[engine]))}
     core = {change["setting"] for change in changes if not change["setting"].startswith("plugins.")}
     # The recorded nodes set their transport port, and the sandbox sets its discovery type.

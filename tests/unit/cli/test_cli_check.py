@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 
 import pytest
 
-from shardlift.cli.display.check import render_check_report
 from shardlift.model import EngineKind, Version
 from shardlift.planning.rules.registry import BATCH_RULES, PLAN_RULES
 from shardlift.summary.estimates import describe_end_of_life
@@ -173,13 +172,6 @@ def test_end_of_life_is_shown_only_if_date_is_published(release: str, today: str
         (fact,) = facts
         assert end in fact.answer
         assert [fact.answer, fact.why] == wording
-
-
-def test_check_response_from_older_server_is_rendered(books: Command, capsys, wording) -> None:
-    report = books("check", "books", "--to", "3.4", "--json")[1]
-    newer = ("summary", "rules_held", "elected_master")
-    render_check_report({name: value for name, value in report.items() if name not in newer}, "books").print()
-    assert capsys.readouterr().out.splitlines()[:3] == wording
 
 
 @pytest.mark.slow

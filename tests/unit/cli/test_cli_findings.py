@@ -6,7 +6,7 @@ import pytest
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.announcements import announce_warnings
-from shardlift.cli.display.findings import add_findings
+from shardlift.cli.display.findings import add_findings, split_copyable_parts
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import merge_repeated_findings
@@ -22,8 +22,9 @@ def print_findings(findings) -> None:
     add_findings(OutputBuffer(make_stdout_console()), findings).print()
 
 
-def make_finding(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:
-    details = {"reason": f"{rule} fails", "evidence": "seen", "remedy": remedy}
+def make_finding(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, object]:
+    commands = [part for part, is_command in split_copyable_parts(remedy) if is_command]
+    details = {"reason": f"{rule} fails", "evidence": "seen", "remedy": remedy, "commands": commands}
     return {"rule": rule, "severity": "block", "subject": subject, **details}
 
 

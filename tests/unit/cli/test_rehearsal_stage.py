@@ -78,7 +78,7 @@ class WarningServer:
     def send_with_progress(self, _path: str, body: bytes, _meanwhile: object) -> tuple[int, bytes]:
         self.bodies.append(json.loads(body))
         findings = [_WARNING.as_dict()] if self.bodies[-1].get("rehearse") else []
-        return 200, json.dumps({"plan": self.plan, "findings": findings}).encode()
+        return 200, json.dumps({"plan": self.plan, "findings": findings, "stages": []}).encode()
 
 
 def test_restart_prints_the_warnings_of_its_task(capsys) -> None:

@@ -1,4 +1,4 @@
-"""Tests that the CLI requests the rehearsal of a restart only from a server that knows the field."""
+"""Tests that the CLI requests the rehearsal of a restart only for a cluster that can run one."""
 
 import json
 from dataclasses import dataclass, field
@@ -32,10 +32,10 @@ class RefusingServer:
     [
         ({"can_rehearse": True}, [], True),
         ({"can_rehearse": True}, ["--no-rehearse"], False),
-        ({"can_rehearse": True}, ["--check"], None),
+        ({"can_rehearse": True}, ["--check"], False),
         ({"can_rehearse": True}, ["--check", "--rehearse"], True),
-        ({}, [], None),
-        ({}, ["--rehearse"], None),
+        ({"can_rehearse": False}, [], None),
+        ({"can_rehearse": False}, ["--rehearse"], None),
     ],
 )
 def test_rehearsal_is_requested_only_if_the_server_offers_it(

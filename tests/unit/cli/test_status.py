@@ -48,6 +48,7 @@ def build_status(state: ClusterState, elected: str) -> dict:
     return {
         "task_id": state.task.id,
         "ref": "books",
+        "interrupted": False,
         "summary": SummaryDocument.model_validate(summarize_sample_task(state)).model_dump(),
         "facts": [
             asdict(fact)
@@ -147,16 +148,14 @@ def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(
 
 
 @pytest.mark.slow
-def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
-    class OlderServer(LocalConnection):
+def test_task_is_shown_if_its_status_cannot_be_fetched(books, fast_home, wording) -> None:
+    class FailingServer(LocalConnection):
         def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
-            return (HTTPStatus.NOT_FOUND, b"{}") if "/status" in path else super().send(method, path, body)
+            return (HTTPStatus.BAD_GATEWAY, b"{}") if "/status" in path else super().send(method, path, body)
 
     assert books("restart", "books", submit_only=True)[0] == 0
-    assert books("task", "pause", "books", application=OlderServer(fast_home))[1].splitlines()[0] == wording
-    assert books("task", "show", "books", application=OlderServer(fast_home))[1].count("· books-ess-esn-") == 3
-    code, _, err = books("status", application=OlderServer(fast_home))
-    assert (code, err.splitlines()[-1]) == (1, wording)
+    assert books("task", "pause", "books", application=FailingServer(fast_home))[1].splitlines()[0] == wording
+    assert books("task", "show", "books", application=FailingServer(fast_home))[1].count("· books-ess-esn-") == 3
 
 
 def test_task_summary_shows_which_gate_is_blocking(wording) -> None:

@@ -236,7 +236,7 @@ def test_task_progress_text_is_escaped(capsys) -> None:
     assert (is_terminal_safe(view), "[red]b[/]" in view) == (True, True)
 
 
-def test_final_output_works_without_summary_from_older_server(wording) -> None:
+def test_final_output_works_without_summary(wording) -> None:
     ended, output = (
         TaskTracker(serialize_task(make_sample_task(TaskStatus.FAILED, done=10))),
         OutputBuffer(Console(file=io.StringIO())),

@@ -7,33 +7,10 @@ import pytest
 
 from shardlift.cli.connection.session import Session
 from shardlift.config.settings import load_settings, warn_about_unknown_settings
+from shardlift.emulator.testing import emulator
 from shardlift.errors import UsageError
 
 ROOT = Path(__file__).parents[3]
-
-
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("LEASE_S", "CLUSTER_LEASE_S"),
-        ("LEASE_RENEW_S", "CLUSTER_LEASE_RENEW_S"),
-        ("LEASE_TIMEOUT_S", "RETENTION_LEASE_TIMEOUT_S"),
-    ],
-)
-def test_deprecated_setting_name_works_and_warns_once(
-    old: str, new: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], wording
-):
-    monkeypatch.setenv(f"SHARDLIFT_{old}", "77")
-    assert getattr(load_settings(), new.lower()) == 77
-    assert getattr(load_settings(), new.lower()) == 77
-    out, err = capsys.readouterr()
-    (warning,) = err.splitlines()
-    assert (out, f"SHARDLIFT_{old}" in warning, f"SHARDLIFT_{new}" in warning) == ("", True, True)
-    assert warning == wording
-
-    monkeypatch.setenv(f"SHARDLIFT_{new}", "66")
-    assert getattr(load_settings(), new.lower()) == 66
-    assert getattr(load_settings(**{new.lower(): 55}), new.lower()) == 55
 
 
 @pytest.mark.parametrize(
@@ -93,16 +70,22 @@ def test_misspelled_variable_warns_once_with_suggestion(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, wording
 ) -> None:
     file = tmp_path / "shardlift.env"
-    file.write_text("JAVA_HOME=/opt/java\nSHARDLIFT_HOTS=0.0.0.0\nSHARDLIFT_LEASE_S=7\nSHARDLIFT_PROT=1\n")
+    file.write_text("JAVA_HOME=/opt/java\nSHARDLIFT_HOTS=0.0.0.0\nSHARDLIFT_CLUSTER_LEASE_S=7\nSHARDLIFT_PROT=1\n")
     monkeypatch.setattr("shardlift.config.settings.SYSTEM_SETTINGS", file)
     monkeypatch.setattr("shardlift.config.settings.SYSTEM_STATE_DIR", tmp_path)
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     monkeypatch.setenv("SHARDLIFT_PROT", "8451")
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")
     assert load_settings().cluster_lease_s == load_settings().cluster_lease_s == 7
-    warnings = [line for line in capsys.readouterr().err.splitlines() if "SHARDLIFT_CLUSTER_LEASE_S" not in line]
+    warnings = capsys.readouterr().err.splitlines()
     assert [re.findall(r"SHARDLIFT_(\w+)", line) for line in warnings] == [["HOTS", "HOST"], ["PROT", "PORT"]]
     assert warnings == wording
+
+
+@pytest.mark.slow
+def test_emulator_fixture_warns_about_an_unknown_setting() -> None:
+    with pytest.warns(UserWarning, match="leese_s"), emulator(leese_s=1):
+        pass
 
 
 def test_shell_export_in_settings_file_warns_without_printing_value(

@@ -49,7 +49,7 @@ CHANGED_BEHAVIOR = {
     "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
     "Evidence of lasting harm blocks": "tests/unit/planning/test_lasting_harm.py",
     "A restore does not replace data that is on an absent node": "tests/flows/snapshots/test_restore_absent_nodes.py",
-    "A restart refuses unknown names": "tests/unit/server/test_legacy_requests.py",
+    "A restart refuses unknown names": "tests/unit/server/test_restart_requests.py",
     "An empty list of viewers means nobody": "tests/unit/access/test_oidc.py",
     "Only the owner sees the arguments of hooks and host commands": "tests/flows/server/test_secret_arguments.py",
     "A restore with missing objects exits with code 1": "tests/real/test_restored_stream.py",

@@ -81,18 +81,15 @@ def adopt(
         url or "", user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
     )  # fmt: skip
-    body = access | {"name": name} | hosts
-    # Older servers reject unknown fields.
-    result = get_api_client(context).post(
-        "adoptions", body=body | ({"replace": True} if replace else {}), project=project
-    )
+    body = access | {"name": name, "replace": replace} | hosts
+    result = get_api_client(context).post("adoptions", body=body, project=project)
     if as_json:
         print_json(result)
         return
     cluster = result["cluster"]
     nodes = pluralize(len(cluster["nodes"]), "node")
     output = OutputBuffer(make_stdout_console())
-    if result.get("credentials_only"):  # older servers omit this field
+    if result["credentials_only"]:
         output.add_headline("ok", f"Replaced the credentials of {name}. Its nodes and host access are unchanged.")
         output.text("A task that is waiting for them continues:").command(command("shardlift status {}", name)).print()
         return
@@ -105,13 +102,12 @@ def adopt(
         )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
     output.text("Check whether it can be upgraded:").command(check).print()
-    reached = result.get("reached", len(cluster["nodes"]) - len(result["silent"]))  # older servers omit this field
-    if reached <= 1 < len(cluster["nodes"]):
+    if result["reached"] <= 1 < len(cluster["nodes"]):
         print_notice(
             "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
             f"command with several node URLs (no response from {', '.join(result['silent'])} at their own addresses)"
         )
-    if (down := result.get("down")) and (diagnose := result["diagnose_command"]):  # older servers omit these fields
+    if (down := result["down"]) and (diagnose := result["diagnose_command"]):
         _print_diagnosis_hint(down, diagnose)
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
         print_notice(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
@@ -160,11 +156,10 @@ def inspect(
                     f"{file} until {_format_date(end_s)}" for file, end_s in host["certificates"].items()
                 ),
                 "edited": ", ".join(host["edited"]) or "nothing",
-                "engine files": _format_home_changes(host.get("home_changes")),
+                "engine files": _format_home_changes(host["home_changes"]),
                 "drop-ins": ", ".join(host["drop_ins"]) or "none",
                 "extra plugins": ", ".join(host["extra_plugins"]) or "none",
-                "missing programs": ", ".join(host.get("missing_programs", ["unknown"]))
-                or "none",  # older servers omit it
+                "missing programs": ", ".join(host["missing_programs"]) or "none",
                 "interferes": ", ".join(host["interferes"]) or "nothing",
                 "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
             }
@@ -177,12 +172,11 @@ def _print_diagnosis_hint(down: list[str], diagnose: str) -> None:
 
 
 def _format_home_changes(changes: api.HomeChangesDocument | None) -> str:
-    if changes is None:  # older servers omit it
+    if changes is None:
         return "unchecked"
     if changes["unchecked"]:
         return f"unchecked: {changes['unchecked']}"
-    outside = changes.get("outside_files", [])  # older servers omit it
-    files = ", ".join(f"{file['name']} ({file['change']})" for file in (*outside, *changes["files"]))
+    files = ", ".join(f"{file['name']} ({file['change']})" for file in (*changes["outside_files"], *changes["files"]))
     return f"{files} and {changes['omitted']} more" if changes["omitted"] else files or "unchanged"
 
 

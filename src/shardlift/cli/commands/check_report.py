@@ -9,7 +9,6 @@ lazy from jinja2 import Environment, PackageLoader, StrictUndefined
 import shardlift
 from shardlift.cli.commands.reports import describe_policy_for_report, save_report
 from shardlift.cli.connection.client import Document, NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.display.check import format_check_verdict, format_summary_facts
 from shardlift.messages.formatting import format_release, format_size, merge_repeated_findings, pluralize
 from shardlift.messages.quoting import to_printable
@@ -44,10 +43,10 @@ def fetch_release_reference(client: NativeApiClient, image_id: str) -> str:
 def merge_upgrade_path(check: api.CheckAnswer, path: api.UpgradePathReportDocument | None) -> Document:
     """Merge the verdict, findings and plan of an upgrade path, if there is one, into a check result."""
     if path is None:
-        return {"summary": None, **check, "path": None}
+        return {**check, "path": None}
     findings = [finding for hop in path["hops"] for finding in list_findings(hop)]
-    path_fields = {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
-    return {**check, **path_fields, "summary": path.get("summary"), "path": path}
+    path_fields = {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0]["forecast"]}
+    return {**check, **path_fields, "summary": path["summary"], "path": path}
 
 
 def collect_report_facts(report: Document) -> dict[str, str]:
@@ -58,12 +57,12 @@ def collect_report_facts(report: Document) -> dict[str, str]:
         copies = report["shards"]
         facts["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
     facts["Version"] = " and ".join(map(format_release, report["running"]))
-    facts |= format_summary_facts(report.get("summary") or NO_SUMMARY)
+    facts |= format_summary_facts(report["summary"])
     if "policy" in report:
         facts |= describe_policy_for_report(
             report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"]
         )
-    return facts | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
+    return facts | ({"Breaking changes": report["read_first"]} if report["read_first"] else {})
 
 
 def group_findings(report: Document) -> dict[str, list[Document]]:
@@ -71,9 +70,7 @@ def group_findings(report: Document) -> dict[str, list[Document]]:
 
     A warning is listed under "Host issues" if one of the summary's next steps refers to its rule.
     """
-    host_rules = (
-        {step["rule"] for step in (report.get("summary") or NO_SUMMARY).get("steps", ())} if report["ok"] else set()
-    )
+    host_rules = {step["rule"] for step in report["summary"]["steps"]} if report["ok"] else set()
     groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for finding in merge_repeated_findings(report["findings"]):
         warning = "Host issues" if finding["rule"] in host_rules else "Warnings"
@@ -89,8 +86,8 @@ def write_report(report: Document, file: Path) -> None:
     )  # fmt: skip
     text = pages.get_template("report.html").render(
         report=report,
-        verdict=format_check_verdict(report.get("summary"), ok=report["ok"]),
-        detail=(report.get("summary") or NO_SUMMARY).get("detail"),
+        verdict=format_check_verdict(report["summary"]),
+        detail=report["summary"]["detail"],
         facts=collect_report_facts(report),
         findings=group_findings(report),
         size=format_size,

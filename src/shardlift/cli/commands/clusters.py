@@ -10,8 +10,7 @@ import typer
 from shardlift.cli.commands.adoption import adopt, forget, inspect
 from shardlift.cli.commands.hooks import format_hook_fields, hook
 from shardlift.cli.commands.upgrade_paths import describe_upgrade_path
-from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_NOW, NO_STATUS
+from shardlift.cli.connection.client import NativeApiClient, RetryableRequestError
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import wait_for_operation
@@ -157,7 +156,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
-    clusters.sort(key=lambda cluster: (_get_current_status(cluster).get("urgency", 0), cluster["name"]))
+    clusters.sort(key=lambda cluster: (cluster["now"]["urgency"] if cluster["now"] else 0, cluster["name"]))
     twins = len({cluster["name"] for cluster in clusters}) < len(clusters)  # names can repeat across projects
     rows = [
         (
@@ -165,16 +164,12 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             cluster["cluster_id"] if twins else "",
             format_cluster_release(cluster),
             len(cluster["nodes"]),
-            _get_current_status(cluster).get("text"),
+            cluster["now"]["text"] if cluster["now"] else None,
         )
         for cluster in clusters
     ]
     empty = "no clusters yet; add one with `shardlift cluster adopt`"
     print_table(["NAME", "ID", "VERSION", "NODES", "NOW"], rows, empty=empty, drop=("NODES", "VERSION"))
-
-
-def _get_current_status(cluster: api.ClusterDocument) -> api.NowDocument:
-    return cluster.get("now") or NO_NOW
 
 
 @app.command("show")
@@ -252,7 +247,7 @@ def _print_cluster(client: NativeApiClient, cluster: api.ClusterDocument, *, as_
     with suppress(ShardliftError):  # only administrators can list projects
         projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
     hook = "; ".join(f"{key} {value}" for key, value in format_hook_fields(cluster["traffic_hook"]).items() if value)
-    summary = cluster.get("summary")
+    summary = cluster["summary"]
     spares = cluster["spares"] or []
     output = OutputBuffer(make_stdout_console())
     fields = {
@@ -281,12 +276,12 @@ def _print_cluster(client: NativeApiClient, cluster: api.ClusterDocument, *, as_
     add_next_steps(output.add_blank_line(), summary, _fetch_task_reference(client, cluster), excluded=this).print()
 
 
-def _fetch_task_reference(client: NativeApiClient, cluster: api.ClusterDocument) -> api.Status:
+def _fetch_task_reference(client: NativeApiClient, cluster: api.ClusterDocument) -> api.Status | None:
     """Fetch the cluster status, which is used to shorten the task ID in suggested commands.
 
-    Return an empty dict if there is no task to refer to.
+    Return None if there is no task to refer to.
     """
-    if _get_current_status(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
-        with suppress(ShardliftError):  # not supported by older servers
+    if (cluster["now"] and cluster["now"]["phase"] not in {"none", "done"}) or cluster["kept"]:
+        with suppress(RetryableRequestError):  # the commands also work with the full ID
             return client.get("clusters", cluster["cluster_id"], "status")
-    return NO_STATUS
+    return None

@@ -17,6 +17,7 @@ from shardlift.cli.display.summary import add_summary
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError, UsageError, parse_value
 from shardlift.messages.formatting import format_names
+from shardlift.model.defaults import ChangedDefault
 from shardlift.model.job import JobKind
 from shardlift.model.values import parse_comma_list
 from shardlift.model.values.numbers import parse_duration
@@ -72,8 +73,8 @@ def compare(
         "on": on,
         "listen_s": None if listen is None else parse_value(parse_duration, listen, "--listen"),
         "values": show_values,
+        "fail_on": _parse_fail_on(fail_on) if fail_on else (),
     }
-    body |= {"fail_on": _parse_fail_on(fail_on)} if fail_on else {}  # an older server rejects unknown fields
     if report is not None and not report.absolute().parent.is_dir():
         raise UsageError(
             f"{report.parent} is not a directory",
@@ -114,7 +115,7 @@ def _read_queries(file: Path) -> Document:
     fields = read_query_file(file)
     path = str(file.absolute())
     if file.is_file() and path.isprintable() and not path.startswith(("/dev/stdin", "/dev/fd/", "/proc/")):
-        fields.setdefault("sampling", {})["file"] = path  # older servers ignore unknown fields only in `sampling`
+        fields["file"] = path
     return fields
 
 
@@ -123,7 +124,7 @@ def _parse_fail_on(values: list[str]) -> tuple[str, ...]:
 
 
 def _has_passed(result: api.ComparisonDocument) -> bool:
-    return bool(gate["passed"] if (gate := result.get("gate")) else result["ok"])
+    return bool(gate["passed"] if (gate := result["gate"]) else result["ok"])
 
 
 def render_comparison(result: api.ComparisonDocument) -> OutputBuffer:
@@ -135,9 +136,9 @@ def render_comparison(result: api.ComparisonDocument) -> OutputBuffer:
     output = add_summary(OutputBuffer(make_stdout_console()), {**summary, "state": state})
     _add_coverage_steps(output, summary)
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
-    generated = [entry for entry in result["differences"] if not entry.get("application", True)]
+    generated = [entry for entry in result["differences"] if not entry["application"]]
     for difference in (candidate for candidate in result["differences"] if candidate not in generated):
-        severe = difference.get("alters_results", difference["breaks"])
+        severe = difference["alters_results"]
         shown = difference["example"] or {
             "request": difference["shape"],
             "old": difference["old"],
@@ -156,12 +157,14 @@ def render_comparison(result: api.ComparisonDocument) -> OutputBuffer:
             output.add_fields({"Example": example["request"], old: example["old"], new: example["new"]}, indent=_INDENT)
     if generated:
         output.text("Use --report or --json for an example and a remedy for each.", indent=2)
-    if changed_defaults := result.get("changed_defaults"):
+    if changed_defaults := result["changed_defaults"]:
         output.add_blank_line().text("Changed defaults of settings that the cluster does not set", style="bold")
         for change in changed_defaults:
-            output.text(change["description"], lead=Text("- "), indent=2, style="" if change["effect"] else "dim")
+            output.text(
+                ChangedDefault(**change).description, lead=Text("- "), indent=2, style="" if change["effect"] else "dim"
+            )
     output.add_blank_line().add_fields(format_summary_facts(summary))
-    if not passed and state == "warn" and not result.get("gate"):
+    if not passed and state == "warn" and not result["gate"]:
         output.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
     return output
 

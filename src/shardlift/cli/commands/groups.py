@@ -54,7 +54,7 @@ def upgrade_group(
 ) -> CommandResult:
     """Check all clusters and start their upgrades. `body` is the request body of a single upgrade."""
     client, body = session.get_client(), body | {"clusters": list(refs)}
-    if body.get("system_indices"):
+    if body["system_indices"]:
         print_notice(STOP_DASHBOARDS)
     print_notice(f"checking {format_names(refs)} ...")
     if not yes:
@@ -83,14 +83,14 @@ def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
         return
     clusters = preview["clusters"]
     warnings = _announce_preview_warnings(session, preview) if preview["ok"] else []
-    plans = [hop.get("plan") for cluster in clusters for hop in cluster["hops"][:1]]
+    plans = [hop["plan"] for cluster in clusters for hop in cluster["hops"][:1]]
     has_risks = announce_recovery_warnings(session, plans, body["policy"])
     if has_path or any(hop["rebuild_first"] for cluster in clusters for hop in cluster["hops"]):
         _confirm_group(preview, has_path=has_path, reindex=body["reindex"], as_json=as_json)
     elif holds:
         hold_for_warnings(session, warnings, lacks_recovery=announce_snapshot_warnings(session, preview) or has_risks)
     for cluster in clusters:
-        if any(hop.get("can_snapshot") for hop in cluster["hops"]):  # its rebuild has just been confirmed
+        if any(hop["can_snapshot"] for hop in cluster["hops"]):  # its rebuild has just been confirmed
             offer_snapshot(client, cluster["name"])
 
 
@@ -109,7 +109,7 @@ def _announce_preview_warnings(session: Session, preview: api.GroupCheckDocument
 
 def _announce_group_warnings(session: Session, group: api.StartedGroupDocument) -> None:
     """Print the new warnings of a started group, and keep its tasks from repeating them without the cluster's name."""
-    findings = group.get("findings", ())
+    findings = group["findings"]
     announce_warnings(session, findings, "")
     for cluster in group["clusters"]:
         suffix = f" of {cluster['name']}"
@@ -119,7 +119,7 @@ def _announce_group_warnings(session: Session, group: api.StartedGroupDocument) 
 
 def _needs_multiple_hops(client: NativeApiClient, body: Document) -> bool:
     clusters = (client.get("clusters", ref, states=False, to=body["image"]) for ref in body["clusters"])
-    return bool(body["via"]) or any(cluster.get("hops_needed") != 1 for cluster in clusters)
+    return bool(body["via"]) or any(cluster["hops_needed"] != 1 for cluster in clusters)
 
 
 def _confirm_group(group: api.GroupCheckDocument, *, has_path: bool, reindex: bool, as_json: bool) -> None:

@@ -34,7 +34,7 @@ def create(
     as_json: AsJson = False,
 ) -> None:
     """Create an additional key for a project. Its secrets are shown only once."""
-    body = {"name": name, **({"viewer": True} if viewer else {})}  # older servers reject this field
+    body = {"name": name, "viewer": viewer}
     print_new_secrets(context, get_api_client(context).post("keys", body=body, project=project), as_json=as_json)
 
 
@@ -50,7 +50,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             key["ak"],
             key["name"],
             key["project"],
-            "administrator" if key["administrator"] else "viewer" if key.get("viewer") else "project",
+            "administrator" if key["administrator"] else "viewer" if key["viewer"] else "project",
             *map(format_timestamp, (key["created_at"], key["last_used_at"], key["previous_until"])),
         )
         for key in response["keys"]

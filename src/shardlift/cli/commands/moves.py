@@ -168,12 +168,8 @@ def restart(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
-    if ignore_rule:
-        body["ignore_rules"] = ignore_rule
-    if not check if rehearse is None else rehearse:
-        body |= _request_rehearsal(get_api_client(context), cluster, is_explicit=bool(rehearse))
-    elif rehearse is False:
-        body["rehearse"] = False
+    body["ignore_rules"] = ignore_rule or []
+    body["rehearse"] = _resolve_rehearsal(get_api_client(context), cluster, rehearse=rehearse, is_check=check)
     if check:
         _check_task(get_api_client(context), cluster, "restart", body, as_json=as_json)
     session = get_cli_session(context)
@@ -182,13 +178,15 @@ def restart(
     raise typer.Exit(show_or_run_new_task(session, start_restart(session, cluster, body), watch=watch, as_json=as_json))
 
 
-def _request_rehearsal(client: NativeApiClient, ref: str, *, is_explicit: bool) -> dict[str, bool]:
-    """Return the field that requests a rehearsal, if the server can run one. An older server would reject the field."""
-    if client.get("clusters", ref, states=False).get("can_rehearse"):
-        return {"rehearse": True}
-    if is_explicit:
-        print_notice("--rehearse has no effect, because the server is too old or has no access to the hosts")
-    return {}
+def _resolve_rehearsal(client: NativeApiClient, ref: str, *, rehearse: bool | None, is_check: bool) -> bool | None:
+    """Return whether to rehearse a restart, or None if the cluster cannot. By default, a check does not rehearse."""
+    if rehearse is False or (rehearse is None and is_check):
+        return False
+    if client.get("clusters", ref, states=False)["can_rehearse"]:
+        return True
+    if rehearse:
+        print_notice("--rehearse has no effect, because Shardlift has no access to the hosts")
+    return None
 
 
 def _check_task(client: NativeApiClient, ref: str, move: str, body: Mapping[str, object], *, as_json: bool) -> NoReturn:
@@ -209,7 +207,7 @@ def _check_or_start_task(
     session = get_cli_session(context)
 
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:
-        announce_stages(session, progress.get("stages", ()))
+        announce_stages(session, progress["stages"])
 
     task: api.TaskDocument = post_and_show_progress(client, ref, move, body=body, announce=announce)
     announce(task)

@@ -44,7 +44,7 @@ def reindex(
     the old names become aliases for them. System indices keep their names.
     """
     client = get_api_client(context)
-    body = {"image": image, **({"system_indices": True} if system_indices else {})}  # older servers reject it
+    body = {"image": image, "system_indices": system_indices}
     plan = client.post("clusters", cluster, "reindex", "checks", body=body)
     if not as_json:
         _print_reindex_plan(plan, cluster, image)
@@ -57,7 +57,7 @@ def reindex(
                 command("shardlift reindex {} --for {} --yes", cluster, image) + " --system-indices" * system_indices
             )
             _confirm_rebuilds(plan, rerun)
-            if plan.get("can_snapshot"):  # an older server omits it
+            if plan["can_snapshot"]:
                 offer_snapshot(client, cluster)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
@@ -69,9 +69,7 @@ def reindex(
                 "the cleanup is not finished, so an index may still reject writes. Keep its write block and its "
                 "rebuilt- copy, and run the command again",
             )
-        results = operation.get("results") or [  # an older server omits them
-            {"index": rebuild["index"], "new": rebuild["new"], "warning": ""} for rebuild in plan["rebuilds"]
-        ]
+        results = operation["results"]
     if as_json:
         print_json(plan | {"done": results is not None, "results": results or []})
     elif results is not None:
@@ -82,7 +80,7 @@ def reindex(
 
 def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None:
     old = format_count(len(plan["rebuilds"]), "old index", "old indices")
-    names = plan.get("not_in_snapshot")  # an older server omits it
+    names = plan["not_in_snapshot"]
     unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
     require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
 
@@ -115,14 +113,11 @@ def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str)
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
     output = OutputBuffer(make_stderr_console())
-    if rollovers := [target for rebuild in plan["rebuilds"] if (target := rebuild.get("rollover"))]:
+    if rollovers := [target for rebuild in plan["rebuilds"] if (target := rebuild["rollover"])]:
         output.add_blank_line().text(describe_rollovers(rollovers))
     if any(rebuild["new"] not in {None, rebuild["index"]} for rebuild in plan["rebuilds"]):
         output.add_blank_line().text(UPDATE_DELETION_JOBS)
-    if plan["rebuilds"] and (warning := describe_missing_snapshots(plan.get("not_in_snapshot"))):
-        add_remedy(
-            output.add_blank_line().text(warning),
-            advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster),
-            indent=0,
-        )
-    add_findings(output, [*plan["findings"], *plan.get("warnings", ())]).print()
+    if plan["rebuilds"] and (warning := describe_missing_snapshots(plan["not_in_snapshot"])):
+        remedy = advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster)
+        add_remedy(output.add_blank_line().text(warning), remedy, remedy.commands, indent=0)
+    add_findings(output, [*plan["findings"], *plan["warnings"]]).print()

@@ -30,7 +30,7 @@ def preview_restart_and_hold(session: Session, ref: str, body: Mapping[str, obje
         report: api.CheckAnswer = check(body=unrehearsed)
         if report["plan"] is None:
             return
-        if body.get("rehearse"):
+        if body["rehearse"]:
             report = check(body=body)
     except RefusedError, BusyError:  # the request to start reports the same
         return
@@ -44,8 +44,8 @@ def start_restart(session: Session, ref: str, body: Mapping[str, object]) -> api
     """Start the task, and print each stage and warning as soon as the server reports it."""
 
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:
-        announce_stages(session, progress.get("stages", ()))
-        announce_warnings(session, progress.get("findings", ()), ref, is_upgrade=False)
+        announce_stages(session, progress["stages"])
+        announce_warnings(session, progress["findings"], ref, is_upgrade=False)
 
     task: api.TaskDocument = post_and_show_progress(session.get_client(), ref, "restart", body=body, announce=announce)
     announce(task)

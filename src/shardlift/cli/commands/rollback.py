@@ -34,10 +34,10 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
     output.print()
     if not yes:
         confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
-    skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
+    body = {"confirm": name, "rehearse": rehearse}
     # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
     rollback: api.TaskDocument = post_and_show_progress(
-        client, name, "rollback", body={"confirm": name, **skip}, resource=("tasks", rollback_data["task_id"])
+        client, name, "rollback", body=body, resource=("tasks", rollback_data["task_id"])
     )
     return rollback
 

@@ -1,6 +1,5 @@
 """The `shardlift snapshot` commands."""
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -82,8 +81,10 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     client = get_api_client(context)
     restores = None
     response = client.get("clusters", cluster, "snapshots")
-    with suppress(ShardliftError):  # not supported by older servers
+    try:
         restores = client.get("clusters", cluster, "restores")["restores"]
+    except ShardliftError as error:  # the snapshots are still useful
+        print_notice(f"the status of restores is unknown: {error.message}")
     if as_json:
         print_json(response | {"restores": restores})
         return
@@ -91,7 +92,7 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
         (
             snapshot["name"],
             format_timestamp(snapshot["started_at"]),
-            snapshot.get("version"),
+            snapshot["version"],
             len(snapshot["indices"]),
             format_snapshot_state(snapshot),
         )
@@ -137,8 +138,7 @@ def restore(
     client = get_api_client(context)
     path: _RestorePath = ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
-    body: Document = {"into": into, "indices": indices, "rename": rename}
-    body |= {name: value for name, value in options.items() if value}  # an older server rejects these fields
+    body: Document = {"into": into, "indices": indices, "rename": rename, **options}
     try:
         started = client.post(*path, body=body)
     except UsageError as error:

@@ -37,5 +37,5 @@ def status(
         print_json(overview)
         return
     print_status_overview(overview)
-    for entry in (candidate for candidate in overview["clusters"] if candidate["now"].get("interrupted")):
+    for entry in (candidate for candidate in overview["clusters"] if candidate["now"]["interrupted"]):
         print_notice(format_watch_hint(session, command("shardlift task watch {}", entry["name"]), entry["cluster_id"]))

@@ -9,7 +9,6 @@ import typer
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_SUMMARY, as_status
 from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
@@ -63,7 +62,7 @@ def list_(
     if as_json:
         print_json(page)
         return
-    for task in (candidate for candidate in page["tasks"] if candidate.get("interrupted")):
+    for task in (candidate for candidate in page["tasks"] if candidate["interrupted"]):
         add_task_summary(OutputBuffer(make_stdout_console()), task, _fetch_task_status(client, task)).print()
     print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
     for task in filter(_is_in_progress, page["tasks"]):
@@ -95,7 +94,7 @@ def show(
         print_cluster_status(client.get("clusters", task, "status"), everything=verbose)
         raise typer.Exit(error.exit_code) from None  # a script can still tell that there is no task
     later = path if path is not None and is_path_newer_than_task(path, task_info) else None
-    status = as_status(task_info) if as_json else _fetch_task_status(client, task_info)
+    status = None if as_json else _fetch_task_status(client, task_info)
     if as_json:
         is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
         print_json(task_info | {"pending_upgrade": later if is_pending else None})
@@ -104,24 +103,22 @@ def show(
             notice = OutputBuffer(make_stdout_console()).text(describe_pending_upgrade(later, task), style="bold")
             notice.text("The previous task:").print()
         print_task(task_info, status, verbose=verbose)
-    if _is_in_progress(task_info) and (as_json or not status.get("interrupted")):
-        warn_if_no_server(get_cli_session(context), status)
+    if _is_in_progress(task_info) and not (status and status["interrupted"]):
+        warn_if_no_server(get_cli_session(context), status or task_info)
 
 
 def _is_in_progress(task: api.TaskDocument) -> bool:
     return task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"])
 
 
-def _fetch_task_status(client: NativeApiClient, task: api.TaskDocument) -> api.Status:
-    """Fetch the task's status, or return `task` unchanged if the request fails.
+def _fetch_task_status(client: NativeApiClient, task: api.TaskDocument) -> api.Status | None:
+    """Fetch the task's status, or return None if the request fails.
 
     Errors are suppressed because the command may already have changed the task, and must not appear to have failed.
     """
     with suppress(ShardliftError):
         return client.get("tasks", task["task_id"], "status")
-    with suppress(ShardliftError):  # older servers provide only the summary, if anything
-        return as_status(client.get("tasks", task["task_id"], summary=True))
-    return as_status(task)
+    return None
 
 
 @app.command("watch")
@@ -158,7 +155,7 @@ def report(
 def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Pause a task before its next node. The current node is finished first."""
     paused = get_api_client(context).post("tasks", task, "pause")
-    first = "Paused. Approval will not continue it until you resume it." * (paused.get("phase") == Phase.APPROVAL)
+    first = "Paused. Approval will not continue it until you resume it." * (paused["phase"] == Phase.APPROVAL)
     _print_action_result(get_cli_session(context), paused, as_json=as_json, first=first, hint=False)
 
 
@@ -390,20 +387,20 @@ def show_started_task(
     session: Session, task: api.TaskDocument, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
 ) -> CommandResult:
     """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
-    status = as_status(task) if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
-    if as_json and status.get("interrupted"):  # the response to a request does not know that nothing runs the task
+    status = None if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
+    if as_json and status and status["interrupted"]:  # the response to a request does not know that nothing runs it
         task = task | {"interrupted": True, "summary": status["summary"]}
     if not as_json:
-        if not first and (status.get("summary") or NO_SUMMARY).get("state") == "trouble":
+        if not first and status and status["summary"]["state"] == "trouble":
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
         output = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
         if new:
-            description = convert_facts_to_fields(status.get("facts", ())).get("task")
+            description = convert_facts_to_fields(status["facts"]).get("task") if status else None
             output.add_fields(
                 {"task": description, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
             )
-        if not (hint and status.get("interrupted")):  # the hint shows the same command
-            add_next_steps(output, status.get("summary"), status)
+        if status and not (hint and status["interrupted"]):  # the hint shows the same command
+            add_next_steps(output, status["summary"], status)
         output.print()
     if hint and task["status"] == TaskStatus.RUNNING:
         print_notice(

@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.connection.session import format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
 from shardlift.cli.display.layout import OutputBuffer
@@ -39,8 +38,8 @@ def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -
     client = get_api_client(context)
     path = client.get("clusters", cluster, "route", summary=True)
     print_upgrade_path(client, path, as_json=as_json)
-    if not as_json:
-        add_aftermath(OutputBuffer(make_stdout_console()), path.get("summary") or NO_SUMMARY).print()
+    if path["summary"] and not as_json:
+        add_aftermath(OutputBuffer(make_stdout_console()), path["summary"]).print()
 
 
 @app.command("watch")

@@ -4,7 +4,6 @@ What the operator sees depends on what the upgrade does: one hop, a rebuild befo
 changes only the endpoint that starts it.
 """
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -75,20 +74,10 @@ def upgrade_cluster(
 
 def resolve_upgrade_kind(client: NativeApiClient, ref: str, body: Document) -> UpgradeKind:
     """Query the server for the kind that the upgrade has without a snapshot. GROUP is one hop after a rebuild."""
-    options = {"has_via": bool(body["via"])} | ({"reindex": True} if body.get("reindex") else {})
-    cluster = client.get("clusters", ref, states=False, to=body["image"], **options)
-    return UpgradeKind(cluster.get("upgrade_kind") or _infer_kind_for_older_server(client, cluster, body))
-
-
-def _infer_kind_for_older_server(client: NativeApiClient, cluster: api.ClusterDocument, body: Document) -> UpgradeKind:
-    if body["via"]:
-        return UpgradeKind.PATH
-    hops = cluster.get("hops_needed")
-    if hops is None:
-        hops = 1
-        with suppress(RefusedError):
-            hops = len(client.post("clusters", cluster["cluster_id"], "route", "checks", body=body)["hops"])
-    return UpgradeKind.PATH if hops > 1 else UpgradeKind.TASK
+    options = {"has_via": bool(body["via"]), "reindex": bool(body.get("reindex"))}
+    kind = client.get("clusters", ref, states=False, to=body["image"], **options)["upgrade_kind"]
+    assert kind is not None, "the request has a target"
+    return UpgradeKind(kind)
 
 
 def strip_upgrade_path_fields(body: Document) -> Document:
@@ -99,7 +88,7 @@ def strip_upgrade_path_fields(body: Document) -> Document:
 def warn_about_unused_rebuild(body: Document, reason: str) -> None:
     if body["reindex"]:
         print_notice(f"--reindex has no effect, because {reason}")
-    if body.get("system_indices"):
+    if body["system_indices"]:
         print_notice("--system-indices has no effect either")
 
 
@@ -143,7 +132,7 @@ def _preview_and_confirm(
 ) -> api.UpgradePathReportDocument:
     """Show the hops and the rebuilds, and return their check once the operator has confirmed them."""
     client = session.get_client()
-    if body.get("system_indices"):
+    if body["system_indices"]:
         print_notice(STOP_DASHBOARDS)
     report = check_upgrade_path(client, ref, body | {"rehearse": None})  # each hop is rehearsed when it starts
     hops = report["hops"]
@@ -159,10 +148,10 @@ def _preview_and_confirm(
             tuple(blocking) if as_json else (),  # otherwise they were just printed
             remedy="fix the blocking issues, then run the command again",
         )
-    announce_recovery_warnings(session, [hops[0].get("plan")], body["policy"])
+    announce_recovery_warnings(session, [hops[0]["plan"]], body["policy"])
     if not yes:
         _confirm_upgrade(ref, body, report, as_json=as_json)
-        if any(hop.get("can_snapshot") for hop in hops):
+        if any(hop["can_snapshot"] for hop in hops):
             offer_snapshot(client, ref)
     return report
 
@@ -204,7 +193,7 @@ def _start_task(session: Session, ref: str, body: Document, *, watch: bool, as_j
 def _start_path(session: Session, ref: str, body: Document, *, is_queued: bool) -> api.UpgradePathDocument:
     """Start an upgrade path. One that `is_queued` begins with a snapshot or a rebuild, and has no task yet.
 
-    That one is a group of one cluster, because on other endpoints an older server would silently ignore the snapshot.
+    That one is a group of one cluster.
     """
     post = partial(post_and_show_progress, session.get_client(), ref, announce=partial(announce_progress, session, ref))
     if not is_queued:
@@ -212,6 +201,6 @@ def _start_path(session: Session, ref: str, body: Document, *, is_queued: bool) 
         announce_snapshot_warnings(session, path)
         return path
     group: api.StartedGroupDocument = post(body=body | {"clusters": [ref]}, resource=("groups",))
-    announce_warnings(session, group.get("findings", ()), group["clusters"][0]["name"])
+    announce_warnings(session, group["findings"], group["clusters"][0]["name"])
     announce_snapshot_warnings(session, group)
     return group["clusters"][0]["route"]

@@ -22,11 +22,10 @@ from shardlift.cli.commands.upgrade_start import (
 )
 from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Document, NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
 from shardlift.cli.display.activities import post_and_show_progress
-from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.check import get_check_summary, render_check_report
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.runbook import print_runbook
@@ -170,10 +169,8 @@ def check(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        # This endpoint rejects unknown fields. Omit unset options so that older servers accept the request.
-        url_body = access | {
-            name: value for name, value in (body | {"canary": canary, "downtime": downtime}).items() if value
-        }
+        options = body | {"canary": canary, "downtime": downtime}
+        url_body = access | {name: value for name, value in options.items() if value is not None}
         credentials: dict[str, object] = {
             "--user": user,
             "--password-file": password_file,
@@ -236,8 +233,7 @@ def _build_body(
     The options listed in `RULE_FLAGS` are read by name from the Typer context.
     """
     flags = {name: context.params[name] for name in RULE_FLAGS}
-    body = {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
-    return body | ({"ignore_rules": ignored} if ignored else {})
+    return {"strategy": strategy, "batch_size": batch_size, "via": via or [], "ignore_rules": ignored or [], **flags}
 
 
 def _print_check_result(
@@ -254,17 +250,17 @@ def _print_check_result(
     cluster = client.get("clusters", ref, states=False)
     shown = path or result
     output = render_check_report(shown, cluster["name"])
-    state = (shown.get("summary") or NO_SUMMARY).get("state")
+    state = get_check_summary(shown)["state"]
     if not result["ok"] and (shown["ok"] or state == "ok"):
         reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
         output.text(f"The exit code is 3, because {reason}.")
     if (unfinished := find_unfinished_path(client, ref)) is not None:
         output.add_blank_line().text("An upgrade is already in progress. To continue it:")
         output.command(format_path_watch_command(unfinished, ref))
-    elif (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
+    elif (shown["ok"] and (path or result["plan"])) or result["downtime_forecast"]:
         target = body.get("image") or fetch_release_reference(client, result["image_id"])
         policy = body["policy"] | {"by_hand": get_cluster_type(cluster["driver"]).by_hand}
-        if result.get("downtime_forecast"):
+        if result["downtime_forecast"]:
             body, policy = body | {"strategy": None, "batch_size": 1}, policy | {"downtime": True, "canary": None}
         start = format_upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
         lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
@@ -354,10 +350,9 @@ def upgrade(
     )
     body = _build_body(context, strategy, batch_size, via, ignore_rule)
     body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex, "snapshot": snapshot}
-    if system_indices:
-        if not reindex:
-            raise UsageError("--system-indices requires --reindex", remedy="add --reindex")
-        body["system_indices"] = True
+    body["system_indices"] = system_indices
+    if system_indices and not reindex:
+        raise UsageError("--system-indices requires --reindex", remedy="add --reindex")
     refs = [cluster, *(others or ())]
     if commands:
         if others or snapshot or via or if_needed:

@@ -29,7 +29,7 @@ def check_url(
     `options` holds the command's credential options and TLS trust options.
     """
     result = client.post("checks", body=body)
-    path = result.get("route")
+    path = result["route"]
     result["ok"] = result["ok"] and (path is None or path["ok"])
     if as_json:
         print_json(result)
@@ -37,7 +37,7 @@ def check_url(
         output = render_check_report(path or result, result["cluster"])
         if path is not None and path["ok"] and not result["ok"]:
             output.text("The exit code is 3, because the target requires more than one upgrade.")
-        if result.get("adopt_with"):
+        if result["adopt_with"]:
             _suggest_adoption(output, result, body["urls"][0], *options)
         output.print()
     if file is not None:

@@ -48,7 +48,7 @@ class AuditPage(TypedDict):
 
 class BareFindingDocument(TypedDict):
     rule: str
-    severity: str
+    severity: Literal["block", "warn"]
     subject: str
     reason: str
     evidence: str
@@ -59,7 +59,6 @@ class ChangedDefaultDocument(TypedDict):
     old: str | None
     new: str
     effect: str
-    description: str
 
 class ChangesDocument(TypedDict):
     title: str
@@ -268,9 +267,11 @@ class NodeLineDocument(TypedDict):
     now: str
 
 class NowDocument(TypedDict):
-    connection_problem: str | None
+    connection_problem: (
+        Literal["credentials", "privileges", "license", "certificate", "no_master", "no_response"] | None
+    )
     unresponsive_nodes: list[str]
-    canary_problem: str | None
+    canary_problem: Literal["down", "unresponsive", "restarted", "rejoined"] | None
     state: str
     urgency: int
     phase: str
@@ -412,7 +413,7 @@ class StepDocument(TypedDict):
     node: str
     order: int
     name: str
-    status: str
+    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"]
     begin: str | None
     end: str | None
     desc: str
@@ -471,12 +472,12 @@ class TargetStateDocument(TypedDict):
     remedy: str
     commands: list[str]
 
-type TaskKind = str
+type TaskKind = Literal["UPGRADING", "AZ_MIGRATION", "REPLACING", "REBOOTING", "ROLLING_BACK", "REJECTING"]
 
 class TaskNodeDocument(TypedDict):
     name: str
     batch: int
-    status: str
+    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"]
     begin: str | None
     end: str | None
     steps: list[StepDocument]
@@ -486,7 +487,7 @@ class TaskNodePage(TypedDict):
     nodes: list[TaskNodeDocument]
 
 class TrafficHookDocument(TypedDict):
-    kind: str
+    kind: Literal["command", "http", "haproxy"]
     command: list[str] | None
     url: str | None
     headers: list[str] | None
@@ -495,7 +496,7 @@ class TrafficHookDocument(TypedDict):
     types: list[str]
     timeout_s: float
     in_flight_timeout_s: float
-    leftovers: str
+    leftovers: Literal["fail", "go-on"]
 
 class ValidationError(TypedDict):
     loc: list[str | int]
@@ -547,7 +548,34 @@ class BegunDocument(TypedDict):
     commands: list[str]
 
 class CauseDocument(TypedDict):
-    kind: str
+    kind: Literal[
+        "newer_data",
+        "skipped_version",
+        "old_index",
+        "rejected_metadata",
+        "corrupt_metadata",
+        "removed_setting",
+        "rejected_setting",
+        "outdated_plugin",
+        "damaged_plugin",
+        "jvm_options",
+        "newer_keystore",
+        "newer_layout",
+        "invalid_settings_file",
+        "foreign_file",
+        "untried_version",
+        "broken_package",
+        "masked_unit",
+        "unit",
+        "permissions",
+        "locked_data",
+        "missing_role",
+        "expired_certificate",
+        "host_resource",
+        "unfinished_recovery",
+        "refused_join",
+        "unrecognized",
+    ]
     description: str
     is_in_files: bool
 
@@ -559,12 +587,25 @@ class ClusterLine(TypedDict):
     now: NowDocument
 
 class DifferenceDocument(TypedDict):
-    change: str
+    change: Literal[
+        "start",
+        "fails",
+        "write",
+        "total",
+        "matches",
+        "tokens",
+        "order",
+        "buckets",
+        "format",
+        "scores",
+        "warning",
+        "slower",
+    ]
     breaks: bool
     title: str
     indices: list[str]
     fields: list[str]
-    queries: dict[str, int]
+    queries: dict[Literal["file", "caught", "made"], int]
     lines: list[int]
     objects: list[str]
     application: bool
@@ -578,7 +619,7 @@ class DifferenceDocument(TypedDict):
 
 class FaultDocument(TypedDict):
     fault_id: str
-    kind: str
+    kind: Literal["step", "call", "slow", "no-start", "dies", "hangs", "disk-full"]
     added_at: str
     node: str | None
     order: int | None
@@ -605,14 +646,14 @@ class FinalizeAnswer(TypedDict):
 
 class FindingDocument(TypedDict):
     rule: str
-    severity: str
+    severity: Literal["block", "warn"]
     subject: str
     reason: str
     evidence: str
     remedy: str
     commands: list[str]
     details: list[str]
-    timing: str
+    timing: Literal["before", "afterward", "information"]
     afterward: str
 
 class ForecastDocument(TypedDict):
@@ -683,7 +724,7 @@ class NodeDiagnosisDocument(TypedDict):
     host: str
     service: str
     installed_as: str
-    state: str
+    state: Literal["running", "starting", "stopping", "restarting", "failed", "stopped", "held", "unknown"]
     restarts: int
     log_cause: str
     installed: str | None
@@ -694,7 +735,7 @@ class NodeDiagnosisDocument(TypedDict):
     compatible: list[str]
     causes: list[CauseDocument]
     gaps: list[str]
-    way_out: str
+    way_out: Literal["none", "repair", "forward", "back", "snapshot", "unknown"]
     target: str | None
     reason: str
 
@@ -702,7 +743,7 @@ class OperationDocument(TypedDict):
     operation_id: str
     action: str
     subject: str
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED"]
     stage: str
     done_bytes: int | None
     total_bytes: int | None
@@ -726,7 +767,21 @@ class PlanDocument(TypedDict):
     warnings: list[str]
 
 class RecoveryStepDocument(TypedDict):
-    kind: str
+    kind: Literal[
+        "stop",
+        "backup",
+        "download",
+        "keystore",
+        "layout",
+        "install",
+        "plugins",
+        "configure",
+        "start",
+        "verify",
+        "restore",
+        "adopt",
+        "upgrade",
+    ]
     host: str
     text: str
     commands: list[str]
@@ -741,7 +796,7 @@ class ReindexPlanDocument(TypedDict):
 
 class RestoreDocument(TypedDict):
     snapshot: str
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED"]
     started_at: str | None
     indices: list[RestoredIndex]
 
@@ -770,7 +825,7 @@ class TaskDocument(TypedDict):
     kind: str
     undoes: str | None
     automatic: bool
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
     aborting: bool
     image_id: str
     strategy: str
@@ -842,7 +897,6 @@ class UpgradePathDocument(TypedDict):
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
-    look_at: str | None
     created_at: str
     ended_at: str | None
     hops: list[HopDocument]
@@ -862,7 +916,6 @@ class AbortedPathDocument(TypedDict):
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
-    look_at: str | None
     created_at: str
     ended_at: str | None
     hops: list[HopDocument]
@@ -876,7 +929,7 @@ class AbortedTaskDocument(TypedDict):
     kind: str
     undoes: str | None
     automatic: bool
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
     aborting: bool
     image_id: str
     strategy: str
@@ -979,7 +1032,7 @@ ComparisonDocument = TypedDict(
     {
         "comparison_id": str,
         "cluster_id": str,
-        "status": str,
+        "status": Literal["RUNNING", "SUCCESS", "FAILED"],
         "operation": OperationDocument,
         "from": str,
         "to": str,
@@ -989,8 +1042,8 @@ ComparisonDocument = TypedDict(
         "differences": list[DifferenceDocument],
         "changed_defaults": list[ChangedDefaultDocument] | None,
         "gate": ComparisonGate | None,
-        "tallies": dict[str, TallyDocument],
-        "compared": dict[str, int],
+        "tallies": dict[Literal["file", "captured", "objects", "documents", "generated"], TallyDocument],
+        "compared": dict[Literal["file", "caught", "made"], int],
         "coverage": DataCoverageDocument | None,
         "copied": list[CopiedDocument],
         "indices_left_out": list[OmittedDocument],
@@ -1025,7 +1078,7 @@ HopReportDocument = TypedDict(
         "findings": list[BareFindingDocument],
         "commands": list[str],
         "finding_details": list[list[str]],
-        "finding_timings": list[str],
+        "finding_timings": list[Literal["before", "afterward", "information"]],
         "plan": PlanDocument | None,
         "forecast": ForecastDocument | None,
         "read_first": str | None,
@@ -1041,7 +1094,7 @@ class ListedTask(TypedDict):
     kind: str
     undoes: str | None
     automatic: bool
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
     aborting: bool
     image_id: str
     strategy: str
@@ -1092,7 +1145,7 @@ class MemberDocument(TypedDict):
     route: UpgradePathDocument
 
 class StartedGroupDocument(TypedDict):
-    snapshot_warnings: NotRequired[list[str]]
+    snapshot_warnings: list[str]
     group_id: str
     status: str
     summary: SummaryDocument
@@ -1112,7 +1165,6 @@ class StartedPathDocument(TypedDict):
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
-    look_at: str | None
     created_at: str
     ended_at: str | None
     hops: list[HopDocument]
@@ -1126,7 +1178,7 @@ class StartedTaskDocument(TypedDict):
     kind: str
     undoes: str | None
     automatic: bool
-    status: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
     aborting: bool
     image_id: str
     strategy: str
@@ -1169,9 +1221,11 @@ class StartedTaskDocument(TypedDict):
     ref: str | None
 
 class Status(TypedDict):
-    connection_problem: str | None
+    connection_problem: (
+        Literal["credentials", "privileges", "license", "certificate", "no_master", "no_response"] | None
+    )
     unresponsive_nodes: list[str]
-    canary_problem: str | None
+    canary_problem: Literal["down", "unresponsive", "restarted", "rejoined"] | None
     cluster_id: str
     name: str
     task_id: str | None
@@ -1240,7 +1294,7 @@ class ExistingAnswer(TypedDict):
     route: UpgradePathReportDocument | None
 
 class GroupCheckDocument(TypedDict):
-    snapshot_warnings: NotRequired[list[str]]
+    snapshot_warnings: list[str]
     ok: bool
     summary: SummaryDocument
     clusters: list[CheckedClusterDocument]

@@ -47,7 +47,7 @@ def post_and_show_progress(
         print_log_line(f"checking {cluster} ...")
 
     def refresh() -> None:
-        with suppress(ShardliftError):  # not supported by older servers
+        with suppress(ShardliftError):  # the request is still running, and its own response decides the result
             progress = client.get("clusters", cluster, "activities")
             if announce is not None:
                 announce(progress)

@@ -55,8 +55,8 @@ def announce_warnings(
 
 
 def announce_snapshot_warnings(session: Session, response: _CheckOrStart) -> bool:
-    """Warn about clusters without a snapshot, and return whether there is one. Older servers omit these warnings."""
-    return announce_notices(session, response.get("snapshot_warnings", ()))
+    """Warn about clusters without a snapshot, and return whether there is one."""
+    return announce_notices(session, response["snapshot_warnings"])
 
 
 def announce_recovery_warnings(
@@ -66,7 +66,7 @@ def announce_recovery_warnings(
     warnings: list[str] = []
     for plan in filter(None, plans):
         has_canary = any(node["canary"] for batch in plan["batches"] for node in batch)
-        warnings += plan.get("warnings", ()) if has_canary or plan.get("downtime") else ()
+        warnings += plan["warnings"] if has_canary or plan["downtime"] else ()
         warnings += [SCRIPT_MUST_REJECT] if has_canary and policy.get("host_command") else ()
     return announce_notices(session, warnings)
 
@@ -100,12 +100,12 @@ def _get_stage_state(line: str) -> str:
 
 def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> None:
     """Print what remains to be said about a task that has just started. The next hop has its own stages."""
-    announce_stages(session, task.get("stages", ()))
+    announce_stages(session, task["stages"])
     session.shown_stages.clear()
-    announce_warnings(session, task.get("findings", ()), cluster)
+    announce_warnings(session, task["findings"], cluster)
 
 
 def announce_progress(session: Session, cluster: str, progress: api.ActivityList) -> None:
     """Print the stages and warnings of a request that has no response yet."""
-    announce_stages(session, progress.get("stages", ()))
-    announce_warnings(session, progress.get("findings", ()), cluster)
+    announce_stages(session, progress["stages"])
+    announce_warnings(session, progress["findings"], cluster)

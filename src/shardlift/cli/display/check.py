@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, cast
 
-from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.forecast import Check, add_plan
 from shardlift.cli.display.layout import OutputBuffer
@@ -28,20 +27,19 @@ def render_check_report(
     """Render the check result of a single task or of a multi-hop upgrade path.
 
     The output contains the verdict, findings, plan and summary facts. Set `reindex` if Shardlift will rebuild old
-    indices between hops. Results from older servers lack the summary and the list of rules.
+    indices between hops.
     """
-    summary = report.get("summary") or NO_SUMMARY
+    summary = get_check_summary(report)
     path_hops = cast("api.UpgradePathReportDocument", report)["hops"] if "hops" in report else []
     hops: Sequence[Check] = path_hops or [cast("api.CheckAnswer", report)]
-    extras = cast("api.ExistingAnswer", report)  # only some results have these fields
-    state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
-    output = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(summary, ok=report["ok"]))
-    if summary.get("detail"):
-        add_remedy(output, summary["detail"], summary.get("detail_commands"), indent=2)
-    for refusal in extras.get("refused", ()):
+    state = summary["state"] if report["ok"] or summary["state"] == "ok" else "block"
+    output = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(summary))
+    if summary["detail"]:
+        add_remedy(output, summary["detail"], summary["detail_commands"], indent=2)
+    for refusal in cast("api.ExistingAnswer", report)["refused"] if "refused" in report else ():
         output.text(refusal, indent=2, lead="Not read: ", hanging_indent=4)
     if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
-        action_rules = {step["rule"] for step in summary.get("steps", ())}
+        action_rules = {step["rule"] for step in summary["steps"]}
         add_findings(
             output,
             (finding for hop in hops for finding in list_findings(hop)),
@@ -49,7 +47,8 @@ def render_check_report(
             action_rules=action_rules,
             by_timing=is_upgrade,
         )
-    _add_file_changes(output, extras.get("file_changes", ()))
+    if "file_changes" in report:
+        _add_file_changes(output, cast("api.CheckAnswer", report)["file_changes"])
     if path_hops[1:]:
         _add_upgrade_path_section(output, path_hops, cluster, reindex=reindex)
     elif path_hops and path_hops[0]["rebuild_first"]:
@@ -57,27 +56,30 @@ def render_check_report(
     add_plan(output, hops[0], "Plan of hop 1" if path_hops[1:] else "Plan")
     output.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
     _add_passed_check_count(output, hops)
-    if pages := dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
+    if pages := dict.fromkeys(filter(None, (hop["read_first"] for hop in hops))):
         output.text(" and ".join(pages), lead="Breaking changes: ", hanging_indent=2)
     return output
 
 
-def format_check_verdict(summary: api.SummaryDocument | None, *, ok: bool) -> str:
-    """Return a check's verdict as one sentence. Older servers report only whether it passed."""
-    if summary:
-        return f"{summary['sentence']}."
-    return "All checks passed." if ok else "A check failed."
+def get_check_summary(report: api.CheckAnswer | api.UpgradePathReportDocument) -> api.SummaryDocument:
+    assert report["summary"] is not None, "the response to a check has a summary"
+    return report["summary"]
+
+
+def format_check_verdict(summary: api.SummaryDocument) -> str:
+    """Return a check's verdict as one sentence."""
+    return f"{summary['sentence']}."
 
 
 def format_summary_facts(summary: api.SummaryDocument) -> dict[str, str]:
     """Return a summary's facts as a mapping from label to text."""
-    return {fact["label"]: ". ".join(filter(None, (fact["answer"], fact["why"]))) for fact in summary.get("facts", ())}
+    return {fact["label"]: ". ".join(filter(None, (fact["answer"], fact["why"]))) for fact in summary["facts"]}
 
 
 def _add_file_changes(output: OutputBuffer, changes: Iterable[api.FileChangeDocument]) -> None:
     for change in changes:
         nodes = ", ".join(change["nodes"])
-        host = change.get("new_host")
+        host = change["new_host"]
         instruction = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
         output.add_blank_line().text(f"Shardlift will {instruction}:", style="bold")
         for line in change["diff"].splitlines():
@@ -87,7 +89,7 @@ def _add_file_changes(output: OutputBuffer, changes: Iterable[api.FileChangeDocu
 def _add_upgrade_path_section(
     output: OutputBuffer, hops: Sequence[api.HopReportDocument], cluster: str, *, reindex: bool
 ) -> None:
-    each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
+    each = "a full-cluster restart" if hops[0]["downtime"] else "a rolling upgrade"
     output.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
         source = format_release(hop["from"])
@@ -115,13 +117,13 @@ def _add_rebuilds(
 
 
 def _can_rebuild_any(hop: api.HopReportDocument) -> bool:
-    return len(hop["rebuild_first"]) > len(set(hop.get("cannot_rebuild", ())))
+    return len(hop["rebuild_first"]) > len(set(hop["cannot_rebuild"]))
 
 
 def describe_hop_rebuilds(hop: api.HopReportDocument, *, reindex: bool) -> list[str]:
-    """Return what an operator must know about a hop's old indices. An older server omits most of the fields."""
+    """Return what an operator must know about a hop's old indices."""
     old = hop["rebuild_first"]
-    manual = sorted(set(hop.get("cannot_rebuild", ())))
+    manual = sorted(set(hop["cannot_rebuild"]))
     count = pluralize(len(old), "old index", "old indices")
     notes = [f"{format_release(hop['to'])} cannot open {count}: {format_names(old)}."]
     if manual:
@@ -132,15 +134,15 @@ def describe_hop_rebuilds(hop: api.HopReportDocument, *, reindex: bool) -> list[
         each = "each of the others" if manual else "each one"
         notes += (
             f"Shardlift first copies {each} into a new index, then deletes it. An index is read-only during its copy.",
-            describe_rollovers(hop.get("rollovers", ())),
-            describe_new_names(hop.get("new_names", ())),
-            describe_missing_snapshots(hop.get("not_in_snapshot")),
+            describe_rollovers(hop["rollovers"]),
+            describe_new_names(hop["new_names"]),
+            describe_missing_snapshots(hop["not_in_snapshot"]),
         )
     return list(filter(None, notes))
 
 
 def _add_passed_check_count(output: OutputBuffer, hops: Sequence[Check]) -> None:
     reported_rules = {finding["rule"] for hop in hops for finding in hop["findings"]}
-    if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - reported_rules)):
+    if hops[0]["forecast"] and (passed := len(set(hops[0]["rules_held"]) - reported_rules)):
         other = "other " if reported_rules else ""
         output.text(f"{pluralize(passed, f'{other}check')} passed. Nothing was changed.")

@@ -84,7 +84,7 @@ def _add_step(output: OutputBuffer, number: int, step: api.RecoveryStepDocument)
 
 def _format_name(node: api.NodeDiagnosisDocument) -> str:
     service = " on ".join(filter(None, (node["service"], node["host"])))
-    name = node.get("node")  # an older server omits it
+    name = node["node"]
     return f"{name} ({service})" if name and name != service else service
 
 

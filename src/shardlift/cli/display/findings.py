@@ -72,7 +72,7 @@ def add_findings(
         add_remedy(
             output,
             _capitalize_unless_name(finding["remedy"], finding["subject"]),
-            finding.get("commands"),
+            finding["commands"],
             indent=_INDENT,
         )
     return output.add_blank_line()
@@ -106,12 +106,8 @@ def _has_command(text: str) -> bool:
     return any(is_command for _, is_command in split_copyable_parts(text))
 
 
-def add_remedy(
-    output: OutputBuffer, remedy: str, commands: Sequence[str] | None = None, *, indent: int
-) -> OutputBuffer:
-    """Add a remedy, with each command on its own line. If `commands` is None, detect them in the text."""
-    if commands is None:
-        commands = [part for part, to_copy in split_copyable_parts(remedy) if to_copy]
+def add_remedy(output: OutputBuffer, remedy: str, commands: Sequence[str], *, indent: int) -> OutputBuffer:
+    """Add a remedy, with each of its commands on its own line."""
     for part, is_command in split_at_commands(remedy, commands):
         if is_command:
             output.command(part, indent=indent + 2)
@@ -121,7 +117,7 @@ def add_remedy(
 
 
 def split_copyable_parts(remedy: str) -> Iterator[tuple[str, bool]]:
-    """Split a remedy into (text, is_command) pairs. Only needed for older servers, which do not list commands."""
+    """Split a text that has no list of commands, such as evidence, into (text, is_command) pairs."""
     done = at = 0
     while match := _CODE_OR_REQUEST.search(remedy, at):
         code = match["code"]

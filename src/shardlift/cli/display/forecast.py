@@ -24,17 +24,17 @@ def add_plan(output: OutputBuffer, check: Check, title: str = "Plan") -> OutputB
 
     A result with blocking findings has no `plan` field, so less detail is shown.
     """
-    if restart := cast("api.CheckAnswer", check).get("downtime_forecast"):  # a hop has none
+    if "downtime_forecast" in check and (restart := cast("api.CheckAnswer", check)["downtime_forecast"]):  # not a hop
         return _add_full_restart_plan(output, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
-    forecast = check.get("forecast")
+    forecast = check["forecast"]
     plan = check["plan"]
     if forecast is None:
         return output
     planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
-    if check.get("downtime"):
+    if check["downtime"]:
         return _add_full_restart_plan(output, [node["name"] for node in forecast["nodes"]], title)
     nodes: list[Document] = [
-        {**planned.get(node["name"], {}), **node, "elected": node["name"] == check.get("elected_master")}
+        {**planned.get(node["name"], {}), **node, "elected": node["name"] == check["elected_master"]}
         for node in forecast["nodes"]
     ]
     groups = list(_group_similar_nodes(nodes))

@@ -28,10 +28,7 @@ def can_hold(*, yes: bool, as_json: bool) -> bool:
 def hold_for_warnings(
     session: Session, warnings: Iterable[Mapping[str, Any]], *, lacks_recovery: bool = False, noun: str = "upgrade"
 ) -> None:
-    """Count down if a warning is due first, or if the upgrade may lack a way back. Raises RefusedError after `q`.
-
-    An older server sends no timing, so nothing is due.
-    """
+    """Count down if a warning is due first, or if the upgrade may lack a way back. Raises RefusedError after `q`."""
     if lacks_recovery or any(warning.get("timing") == Timing.BEFORE for warning in warnings):
         try:
             _count_down(session, noun)

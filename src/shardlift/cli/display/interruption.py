@@ -202,7 +202,7 @@ def _list_stopped_nodes(client: NativeApiClient, task: api.TaskDocument) -> list
     """Return the nodes that the task has stopped and will restart automatically."""
     if not _can_progress_unattended(task):
         return []
-    if task.get("automatic"):
+    if task["automatic"]:
         return _list_nodes_awaiting_rollback(task)
     stopped = [name for name, absence in task["away_nodes"].items() if absence in {Absence.STOPPED, Absence.JOINING}]
     return stopped or _list_previously_stopped_nodes(client, task)
@@ -228,6 +228,6 @@ def _list_nodes_awaiting_rollback(rollback: api.TaskDocument) -> list[str]:
 
 
 def _list_possibly_down_nodes(task: api.TaskDocument) -> list[str]:
-    if task.get("automatic"):
+    if task["automatic"]:
         return _list_nodes_awaiting_rollback(task)
     return [name for name, absence in task["away_nodes"].items() if absence != Absence.JOINING]

@@ -77,9 +77,9 @@ def _draw_progress(output: OutputBuffer, operation: api.OperationDocument, start
 def _measure_progress(operation: api.OperationDocument) -> tuple[float | None, str]:
     """Return the completed fraction (None if the total is unknown) and a text such as "3 of 10 queries"."""
     counters = (
-        ("bytes", operation.get("done_bytes"), operation.get("total_bytes")),
-        ("documents", operation.get("done_documents"), operation.get("total_documents")),
-        ("queries", operation.get("done_queries"), operation.get("total_queries")),
+        ("bytes", operation["done_bytes"], operation["total_bytes"]),
+        ("documents", operation["done_documents"], operation["total_documents"]),
+        ("queries", operation["done_queries"], operation["total_queries"]),
     )
     unit, done, total = next((counter for counter in counters if counter[1] is not None), counters[0])
     if done is None:

@@ -2,10 +2,9 @@
 
 import time
 from contextlib import nullcontext
-from dataclasses import fields
 from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
@@ -85,17 +84,13 @@ def _fetch_restore_summary(client: NativeApiClient, started: api.BegunDocument) 
 
 
 def _parse_index_restores(restore: api.RestoreDocument) -> list[IndexRestore]:
-    known = {field.name for field in fields(IndexRestore)}
-    indices: list[Document] = [
-        {key: value for key, value in index.items() if key in known} for index in restore["indices"]
-    ]
-    return [IndexRestore(snapshot=restore["snapshot"], **index) for index in indices]
+    return [IndexRestore(snapshot=restore["snapshot"], **index) for index in restore["indices"]]
 
 
 def print_restore_result(
     started: api.BegunDocument, summary: RestoreSummary | None, *, offer_undo: bool = False
 ) -> None:
-    """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
+    """Print the result of `snapshot restore`. The summary is None with --no-wait."""
     output = OutputBuffer(make_stdout_console())
     cluster = started["cluster"]
     output.add_headline(*_build_headline(started, summary)).add_fields(_build_result_fields(started), indent=2)
@@ -107,8 +102,8 @@ def print_restore_result(
         output.text(summary.advice).command(command("shardlift status {}", cluster))
     for problem, remedy in iter_restore_problems(started):
         output.add_blank_line().add_headline("warn", problem)
-        add_remedy(output, remedy[:1].upper() + remedy[1:], started.get("commands"), indent=2)
-    if not_needed := format_object_names(started.get("not_needed", ())):
+        add_remedy(output, remedy[:1].upper() + remedy[1:], started["commands"], indent=2)
+    if not_needed := format_object_names(started["not_needed"]):
         output.add_blank_line().text(f"Not restored, because these indices do not need them: {not_needed}.")
         everything = ("shardlift snapshot restore {} {} --indices {}", cluster, started["snapshot"], NO_INDICES)
         output.text("To restore them too:").command(command(*everything))
@@ -122,10 +117,10 @@ def _build_undo_command(started: api.BegunDocument) -> str:
 
     Return an empty string if the safety snapshot contains nothing that was replaced.
     """
-    unsaved = started.get("unsaved", ())
-    saved = [index for index in started.get("replaced", ()) if index not in unsaved]
-    options = ["--global-state"] * started.get("global_state", False)
-    if features := started.get("feature_states"):
+    unsaved = started["unsaved"]
+    saved = [index for index in started["replaced"] if index not in unsaved]
+    options = ["--global-state"] * started["global_state"]
+    if features := started["feature_states"]:
         options += ["--feature-states", ",".join(features)]
     if not ((saved or options) and started["safety_snapshot"]):
         return ""
@@ -144,7 +139,7 @@ def _build_headline(started: api.BegunDocument, summary: RestoreSummary | None) 
         indices = pluralize(len(names), "index", "indices")
         return "running", f"{cluster} is restoring {indices} from the snapshot {snapshot}."
     sentence = summary.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
-    if summary.state == "ok" and (missing := started.get("missing")):
+    if summary.state == "ok" and (missing := started["missing"]):
         return "warn", f"{sentence} Action required: {pluralize(len(missing), 'problem')} below."
     return summary.state, sentence
 
@@ -154,9 +149,9 @@ def _describe_aliases(started: api.BegunDocument) -> str:
         return "as in the snapshot"
     if any(old != new for old, new in started["indices"].items()):
         return "none, because the indices are renamed"
-    if started.get("replaced"):  # they keep their current aliases
+    if started["replaced"]:  # they keep their current aliases
         return ""
-    return "see below" if any(entry["kind"] == "alias" for entry in started.get("missing", ())) else "not restored"
+    return "see below" if any(entry["kind"] == "alias" for entry in started["missing"]) else "not restored"
 
 
 def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
@@ -164,17 +159,17 @@ def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
     size_bytes = started["total_bytes"]
     left_out = started["left_out"]
     replaced = [
-        *map(quote_name, started.get("replaced", ())),
-        *["the global state"] * started.get("global_state", False),
-        *(f"the feature state {quote_name(feature)}" for feature in started.get("feature_states", ())),
+        *map(quote_name, started["replaced"]),
+        *["the global state"] * started["global_state"],
+        *(f"the feature state {quote_name(feature)}" for feature in started["feature_states"]),
     ]
     return {
         "Indices": format_names([*map(quote_name, indices.values())]),
         "Size": "" if size_bytes is None or not indices else f"{format_size(size_bytes)}, without replicas",
         "Aliases": _describe_aliases(started) if indices else "",
-        "Created": format_object_names(started.get("created", ())),
+        "Created": format_object_names(started["created"]),
         "Replaced": format_names(replaced),
-        "Safety snapshot": started.get("safety_snapshot") or ("none" if replaced else ""),
+        "Safety snapshot": started["safety_snapshot"] or ("none" if replaced else ""),
         "Skipped": f"{format_names([*map(quote_name, left_out)])} (system indices)" if left_out else "",
     }
 

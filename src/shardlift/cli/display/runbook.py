@@ -26,7 +26,7 @@ def print_runbook(runbook: api.RunbookAnswer, *, as_json: bool) -> None:
             ).add_blank_line()
             heading = action["node"]
         where = quote_name(action["where"]) if action["where"] == action["node"] else action["where"]
-        if (output.console.is_terminal or is_script(action["command"])) and not action.get("in_words"):
+        if (output.console.is_terminal or is_script(action["command"])) and not action["in_words"]:
             output.text(f"- {where}:").command(action["command"], indent=4)
         else:
             output.text(f"- {where}: {action['command']}", hanging_indent=2)

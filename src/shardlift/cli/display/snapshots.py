@@ -37,7 +37,7 @@ def start_snapshot(
     snapshot: api.SnapshotDocument = client.post("clusters", cluster, "snapshots", body=body)
     if skipped := snapshot.get("skipped"):
         print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
-    if error := snapshot.get("verification_error"):
+    if error := snapshot["verification_error"]:
         print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
     return snapshot
 
@@ -56,7 +56,7 @@ def wait_for_snapshot(client: NativeApiClient, cluster: str, snapshot: api.Snaps
 def is_no_backup(snapshot: api.SnapshotDocument) -> bool:
     """Return whether it is already known that the snapshot cannot be relied on."""
     is_incomplete = snapshot["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}
-    return is_incomplete or bool(snapshot.get("unsafe")) or _has_failed_verification(snapshot)
+    return is_incomplete or bool(snapshot["unsafe"]) or _has_failed_verification(snapshot)
 
 
 def offer_snapshot(client: NativeApiClient, cluster: str) -> None:
@@ -88,7 +88,7 @@ def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console:
     name = snapshot["name"]
     state = snapshot["state"]
     indices = pluralize(len(snapshot["indices"]), "index", "indices")
-    if snapshot.get("unsafe"):
+    if snapshot["unsafe"]:
         output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
         output.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
         output.command(command("shardlift snapshot rotate {}", cluster))
@@ -111,20 +111,20 @@ def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console:
 
 
 def _has_failed_verification(snapshot: api.SnapshotDocument) -> bool:
-    return bool(snapshot.get("verification") == VerificationStatus.FAILED)
+    return bool(snapshot["verification"] == VerificationStatus.FAILED)
 
 
 def needs_new_version(snapshot: api.SnapshotDocument) -> bool:
     """Return whether to show the required version. An unsafe snapshot does not count for any version."""
-    return bool(snapshot.get("required_version")) and not snapshot.get("unsafe")
+    return bool(snapshot["required_version"]) and not snapshot["unsafe"]
 
 
 def format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
     missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
     label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
-    label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
-    label += ", archived" if snapshot.get("archive") else ""
+    label += ", unsafe after rollback" if snapshot["unsafe"] else ""
+    label += ", archived" if snapshot["archive"] else ""
     label += f", needs {snapshot['required_version']}" if needs_new_version(snapshot) else ""
     if snapshot["state"] == SnapshotState.SUCCESS:
-        label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
+        label += _VERIFICATIONS.get(snapshot["verification"], "")
     return f"{label}, {missing}" if snapshot["failed_shards"] else label

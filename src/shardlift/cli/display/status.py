@@ -95,7 +95,7 @@ def explain_busy_cluster(session: Session, error: BusyError) -> None:
     """
     with suppress(ShardliftError):
         status = session.get_client().get("clusters", str(error.value), "status")
-        if status.get("interrupted"):
+        if status["interrupted"]:
             sentence, (step, *_) = status["summary"]["sentence"], status["summary"]["steps"]
             error.message = f"{sentence[:1].lower()}{sentence[1:]}"
             error.remedy = advise(

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.fallbacks import NO_TASK
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.task_references import shorten_task_reference
@@ -21,13 +20,13 @@ def add_summary(output: OutputBuffer, summary: api.SummaryDocument, first: str =
 
 
 def get_summary_detail(summary: api.SummaryDocument) -> Remedy:
-    return Remedy(summary["detail"], summary.get("detail_commands", ()))
+    return Remedy(summary["detail"], summary["detail_commands"])
 
 
 def add_next_steps(
     output: OutputBuffer,
     summary: api.SummaryDocument | None,
-    task: api.TaskDocument | api.Status,
+    task: api.TaskDocument | api.Status | None,
     *,
     excluded: str = "",
 ) -> OutputBuffer:
@@ -52,33 +51,33 @@ def add_next_steps(
 
 
 def add_steps(
-    output: OutputBuffer, steps: Sequence[api.NextStepDocument], task: api.TaskDocument | api.Status = NO_TASK
+    output: OutputBuffer, steps: Sequence[api.NextStepDocument], task: api.TaskDocument | api.Status | None = None
 ) -> None:
     for number, step in enumerate(steps, 1):
         lead = f"{number}. " if len(steps) > 1 else ""
         commands = list(filter(None, (step["command"], *(candidate["command"] for candidate in step["actions"]))))
         output.text(step["title"] + ("" if step["text"] else ":" if commands else "."), lead=lead)
         if step["text"]:
-            output.text(Remedy(step["text"], step.get("commands", ())), indent=len(lead) or 2)
+            output.text(Remedy(step["text"], step["commands"]), indent=len(lead) or 2)
         for line in commands:
             output.command(shorten_task_reference(line, task), indent=len(lead) + 2)
 
 
 def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputBuffer:
-    """Add the summary of a whole upgrade: its changes, what is left, and the ways back. Older servers send less."""
-    for changes in summary.get("changes", ()):
+    """Add the summary of a whole upgrade: its changes, what is left, and the ways back."""
+    for changes in summary["changes"]:
         output.add_blank_line().text(f"{changes['title']}:", style="bold")
         for line in changes["lines"]:
             output.text(line, indent=2, hanging_indent=4)
         if changes["note"]:
             output.text(changes["note"])
-    if steps := summary.get("afterward"):
+    if steps := summary["afterward"]:
         output.add_blank_line().text("Left to do:", style="bold")
         for step in steps:
             output.text(f"{step['title']}.", lead="- ")
             add_remedy(output, step["text"], step["commands"], indent=2)
-    ways_back = summary.get("ways_back", [])
-    if (latest := summary.get("last_resort")) and not ways_back[1:]:
+    ways_back = summary["ways_back"]
+    if (latest := summary["last_resort"]) and not ways_back[1:]:
         add_remedy(output.add_blank_line(), f"{latest['title']}: {latest['text']}", latest["commands"], indent=0)
     elif ways_back:
         output.add_blank_line().text("Ways back, newest first:" if ways_back[1:] else "The way back:", style="bold")
@@ -88,10 +87,10 @@ def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputB
 
 
 def add_rollback_options(
-    output: OutputBuffer, summary: api.SummaryDocument, task: api.TaskDocument | api.Status
+    output: OutputBuffer, summary: api.SummaryDocument, task: api.TaskDocument | api.Status | None
 ) -> OutputBuffer:
     """Add the rollback and finalize commands, if the hosts still have rollback data."""
-    for step in summary.get("way_back", ()):
+    for step in summary["way_back"]:
         output.add_blank_line().text(f"{step['title']}. {step['text']}")
         for action in step["actions"]:
             output.command(shorten_task_reference(action["command"], task))

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.connection.fallbacks import NO_NODE_LINE
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
@@ -32,7 +31,7 @@ _MARKS: dict[str, str] = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running
 def print_tasks(tasks: Sequence[api.ListedTask], versions: Mapping[str, str]) -> None:
     """Print one line per task, with full IDs if stdout is a pipe. `versions` maps image IDs to versions."""
     shown = _SHORT_ID_LENGTH if make_stdout_console().is_terminal else None
-    undone = {task.get("undoes"): _format_rollback_state(task) for task in reversed(tasks)}
+    undone = {task["undoes"]: _format_rollback_state(task) for task in reversed(tasks)}
     rows = [
         (task["task_id"][:shown], _format_task_title(task, versions),
          f"{datetime.fromisoformat(task['created_at']):%Y-%m-%d %H:%M}",
@@ -62,44 +61,47 @@ def _format_rollback_state(undo_task: api.TaskDocument) -> str:
     """
     if undo_task["kind"] == TaskKind.REJECTING:
         return "canary rejected"
-    label = "failed, rolled back" if undo_task.get("automatic") else "rolled back"
-    return label if undo_task["status"] == TaskStatus.SUCCESS else "failed" if undo_task.get("automatic") else ""
+    label = "failed, rolled back" if undo_task["automatic"] else "rolled back"
+    return label if undo_task["status"] == TaskStatus.SUCCESS else "failed" if undo_task["automatic"] else ""
 
 
 def _format_task_state(task: api.TaskDocument) -> str:
-    if task.get("interrupted"):
+    if task["interrupted"]:
         return "interrupted"
-    return PHASE_LABELS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
+    return PHASE_LABELS.get(task["phase"], task["status"].lower().replace("_", " "))
 
 
-def add_task_summary(output: OutputBuffer, task: api.TaskDocument, status: api.Status, first: str = "") -> OutputBuffer:
-    """Add a task's summary and warnings, or just its state if the server is too old to send a summary."""
-    if status.get("summary"):
+def add_task_summary(
+    output: OutputBuffer, task: api.TaskDocument, status: api.Status | None, first: str = ""
+) -> OutputBuffer:
+    """Add a task's summary and warnings, or just its state if its status could not be fetched."""
+    if status:
         add_summary(output, status["summary"], first)
-        for warning in task.get("warnings", ()):
+        for warning in task["warnings"]:
             output.text(f"Warning: {warning}", indent=2)
         return output
     return output.text(f"The {_format_task_title(task, {})}: {_format_task_state(task)}.", style="bold")
 
 
-def print_task(task: api.TaskDocument, status: api.Status, *, verbose: bool) -> None:
+def print_task(task: api.TaskDocument, status: api.Status | None, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
     output = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
     moved = task["bytes_moved"]
     extra_fields = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
-        **dict(_split_stage(line) for line in task.get("stages", ()) if line != CHECK_STAGE),
-        "ignored rules": ", ".join(task.get("ignored_rules", ())),
+        **dict(_split_stage(line) for line in task["stages"] if line != CHECK_STAGE),
+        "ignored rules": ", ".join(task["ignored_rules"]),
         "moved": format_size(moved) if moved else None,
         "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
-        "message": task["fail_message"] if verbose or not status.get("summary") else None,
+        "message": task["fail_message"] if verbose or status is None else None,
         "id": task["task_id"],
     }
-    output.add_fields(convert_facts_to_fields(status.get("facts", ())) | extra_fields, indent=2).add_blank_line()
-    lines = {node["name"]: node for node in status.get("nodes", ())}
-    _add_nodes(output, {**task, "interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
-    add_next_steps(output.add_blank_line(), status.get("summary"), status).print()
+    facts = convert_facts_to_fields(status["facts"]) if status else {}
+    output.add_fields(facts | extra_fields, indent=2).add_blank_line()
+    lines = {node["name"]: node for node in status["nodes"]} if status else {}
+    _add_nodes(output, {**task, "interrupted": (status or task)["interrupted"]}, lines, verbose=verbose)
+    add_next_steps(output.add_blank_line(), status["summary"] if status else None, status).print()
 
 
 def _split_stage(line: str) -> tuple[str, str]:
@@ -113,7 +115,7 @@ def describe_task_policy(policy: api.PolicyDocument) -> str:
     gates = [f"{name}={limit:g}" for name, limit in options.items() if name not in _GATE_OPTIONS]
     parts = (
         "canary" if policy["canary"] else "",
-        "all nodes stop together" if policy.get("downtime") else "",
+        "all nodes stop together" if policy["downtime"] else "",
         f"gates {', '.join(gates)}, on_breach={options['on_breach']}" if gates else "",
         f"maintenance window {' or '.join(policy['windows'])}" if policy["windows"] else "",
     )
@@ -139,7 +141,7 @@ def _add_nodes(
     opened = 0
     for name in names[first:last]:
         started = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
-        state, label = _describe_node(task, steps[name], started, lines.get(name, NO_NODE_LINE))
+        state, label = _describe_node(task, steps[name], started, lines.get(name))
         padded = to_printable(name) + " " * (width - cell_len(to_printable(name)) + 2)
         output.text(label, indent=2, lead=Text.assemble(output.get_status_symbol(state), " ", padded))
         if (
@@ -173,7 +175,7 @@ def _describe_node(
     task: api.TaskDocument,
     rows: Sequence[api.StepDocument],
     started: Sequence[api.StepDocument],
-    line: api.NodeLineDocument,
+    line: api.NodeLineDocument | None,
 ) -> tuple[str, str]:
     """Return a node's display state and status text."""
     if all(row["status"] == StepStatus.SUCCESS for row in rows):
@@ -182,7 +184,9 @@ def _describe_node(
         return "trouble", f"{failed['name'].lower()} failed"
     if task["status"] != TaskStatus.RUNNING:
         return "later", "not finished" if started else "not started"
-    return (line.get("state") or "running" if started else "later"), line.get("now", "")
+    if line is None:
+        return "running" if started else "later", ""
+    return (line["state"] or "running" if started else "later"), line["now"]
 
 
 def _build_step_row(

@@ -31,8 +31,8 @@ class TaskLog:
         self._verbose = verbose
         since = tracker.task["revision"] if since is None else since
         started = [row for rows in tracker.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
-        self._first = [row for row in started if row.get("revision", 0) > since or not is_step_done(row)]
-        self._is_new = all(row.get("revision", 0) > since for row in started)
+        self._first = [row for row in started if row["revision"] > since or not is_step_done(row)]
+        self._is_new = all(row["revision"] > since for row in started)
         self._done = {name for name, rows in tracker.nodes.items() if is_step_done(rows[-1])}
         self._done -= {row["node"] for row in self._first}
         self._logged_events: dict[str, set[object]] = {}
@@ -41,9 +41,8 @@ class TaskLog:
     def print_header(self) -> None:
         task = self._tracker.task
         live = self._tracker.live
-        subject = (
-            f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live.get("title") else "the task"
-        )
+        cluster = self._tracker.summarized_task["cluster_name"]
+        subject = f"{cluster}: {live['title']}" if live and live["title"] else "the task"
         how = "started" if self._is_new else f"is at {len(self._done)} of {pluralize(task['nodes_total'], 'node')}"
         print_log_line(f"{subject} {how}, task {task['task_id']} (times in UTC)")
 
@@ -81,8 +80,8 @@ class TaskLog:
             copies = format_count(progress["shards_left"], "copy", "copies")
             bytes_left = progress.get("bytes_left")
             return f"evacuating {copies}{f' ({format_size(bytes_left)})' if bytes_left else ''}"
-        policy = self._tracker.task.get("policy", {})
-        is_host_work = order == SubStep.NODE_REPLACEMENT and (policy.get("script") or policy.get("reboot"))
+        policy = self._tracker.task["policy"]
+        is_host_work = order == SubStep.NODE_REPLACEMENT and (policy["script"] or policy["reboot"])
         if is_host_work and row["status"] == StepStatus.RUNNING and progress.get("kind") != WaitKind.HOST:
             return f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else ""
         return self._describe_result(row) if is_step_done(row) else ""
@@ -112,7 +111,7 @@ class TaskLog:
             self._log_line(f"{row['node']}: {message}")
 
     def _log_task_state(self, task: api.TaskDocument) -> None:
-        wait = task.get("waits")
+        wait = task["waits"]
         wait = None if wait and task["aborting"] and wait["kind"] == WaitKind.APPROVAL else wait  # too late to approve
         state = ""
         commands = tuple[str, ...]()
@@ -126,13 +125,14 @@ class TaskLog:
             state = Remedy(f"waiting for {wait['reason']}", wait["evidence"].get("commands", ()))
         elif task["aborting"]:
             state = "aborting at the next safe point"
-        elif task.get("paused"):
+        elif task["paused"]:
             state = "pausing before the next node"
         if state != self._state:
             is_first, self._state = not self._state, state
             summary = self._tracker.summary
             # Unlike the summary, a recorded wait is outdated if no process was watching the canary.
-            if is_first and self._tracker.operator_wait_kind == WaitKind.APPROVAL and summary.get("state") == "trouble":
+            is_canary = self._tracker.operator_wait_kind == WaitKind.APPROVAL
+            if is_first and is_canary and summary and summary["state"] == "trouble":
                 state, commands = summary["sentence"], ()
             self._log_line(state or "continuing", *commands[:1])
             for line in commands[1:]:

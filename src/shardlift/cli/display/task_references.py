@@ -12,10 +12,11 @@ if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
 
-def shorten_task_reference(text: str, task: api.TaskDocument | api.Status) -> str:
+def shorten_task_reference(text: str, task: api.TaskDocument | api.Status | None) -> str:
     """Replace the task ID in a command or text with the task's shortest unambiguous reference.
 
     Only a task fetched with `summary=True` has such a reference. Otherwise the ID is kept.
     """
-    task_id, ref = task.get("task_id"), task.get("ref")
-    return text.replace(task_id, shlex.quote(ref)) if task_id and ref else text
+    if task is None or not task["task_id"] or not task["ref"]:
+        return text
+    return text.replace(task["task_id"], shlex.quote(task["ref"]))

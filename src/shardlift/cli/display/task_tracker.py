@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_LIVE, NO_SUMMARY, NO_WAIT
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration
 from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
@@ -31,8 +30,8 @@ _SUMMARY_PER_NODE_S = 0.02
 class TaskTracker:
     """The last known state of a task.
 
-    `nodes` maps each node to its sub-steps, in plan order. `summary` and `live` are empty until they are fetched, and
-    older servers never provide them. All attributes may be read from another thread.
+    `nodes` maps each node to its sub-steps, in plan order. `summary` and `live` are None until they are fetched. All
+    attributes may be read from another thread.
     """
 
     def __init__(self, task: api.TaskDocument) -> None:
@@ -42,16 +41,16 @@ class TaskTracker:
         for row in task["steps"]:
             self.nodes.setdefault(row["node"], []).append(row)
         self._changed: list[api.StepDocument] = []
-        self._summary_key = self._get_summary_key() if task.get("summary") else None
-        self._summary_s = time.monotonic() if task.get("summary") else -math.inf
+        self._summary_key = self._get_summary_key() if task["summary"] else None
+        self._summary_s = time.monotonic() if task["summary"] else -math.inf
 
     @property
-    def summary(self) -> api.SummaryDocument:
-        return self.summarized_task.get("summary") or NO_SUMMARY
+    def summary(self) -> api.SummaryDocument | None:
+        return self.summarized_task["summary"]
 
     @property
-    def live(self) -> api.LiveDocument:
-        return self.summarized_task.get("live") or NO_LIVE
+    def live(self) -> api.LiveDocument | None:
+        return self.summarized_task["live"]
 
     @property
     def is_running(self) -> bool:
@@ -60,7 +59,7 @@ class TaskTracker:
     @property
     def operator_wait_kind(self) -> str:
         """The kind of operator action that the task is waiting for, or an empty string."""
-        kind: str = (self.task.get("waits") or NO_WAIT).get("kind", "")
+        kind = get_wait_kind(self.task)
         is_outdated = self.task["aborting"] and kind != WaitKind.HOST  # the runner has not noticed the abort yet
         return kind if kind in OPERATOR_WAITS and not is_outdated else ""
 
@@ -128,9 +127,9 @@ class TaskTracker:
         The first element groups the fields that trigger an immediate refresh when they change.
         """
         task = self.task
-        wait_reason = (task["waits"] or NO_WAIT)["reason"] if self.operator_wait_kind else ""
-        urgent = (task["status"], wait_reason, task.get("paused"), task["aborting"])
-        return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
+        wait_reason = task["waits"]["reason"] if task["waits"] and self.operator_wait_kind else ""
+        urgent = (task["status"], wait_reason, task["paused"], task["aborting"])
+        return urgent, task["phase"], task["nodes_completed"], task["away_nodes"]
 
     def format_node_downtime(self, node: str) -> str:
         """Format a node's downtime, from its shutdown to its startup.
@@ -138,10 +137,15 @@ class TaskTracker:
         Return an empty string if that period included manual work or a retry.
         """
         rows = self.nodes[node][SubStep.NODE_SHUTDOWN : SubStep.CLUSTER_REJOIN]
-        by_hand = self.task.get("policy", {}).get("by_hand")
+        by_hand = self.task["policy"]["by_hand"]
         if by_hand or not rows or any(row["attempts"] > 1 or row["status"] != StepStatus.SUCCESS for row in rows):
             return ""
         return format_elapsed_time(rows[0]["begin"], rows[-1]["end"])
+
+
+def get_wait_kind(document: api.TaskDocument | api.UpgradePathDocument) -> str:
+    """Return the kind of wait of a task or an upgrade path, or an empty string if it is not waiting."""
+    return document["waits"]["kind"] if document["waits"] else ""
 
 
 def is_step_done(row: api.StepDocument) -> bool:
@@ -164,6 +168,6 @@ def format_elapsed_time(begin: str | None, end: str | None) -> str:
 
 def describe_host_work(task: api.TaskDocument, row: api.StepDocument) -> str:
     """Return the result of a restart's script and reboot if `row` is that finished sub-step, or an empty string."""
-    policy = task.get("policy", {})
+    policy = task["policy"]
     is_done = row["order"] == SubStep.NODE_REPLACEMENT and row["status"] == StepStatus.SUCCESS
-    return str(row["desc"]) if is_done and (policy.get("script") or policy.get("reboot")) else ""
+    return str(row["desc"]) if is_done and (policy["script"] or policy["reboot"]) else ""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.connection.fallbacks import NO_TASK, NO_WAIT
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.screen import add_progress_bar, add_status_row, get_max_view_height, get_spinner_frame
 from shardlift.cli.display.summary import add_next_steps, add_steps, get_summary_detail
@@ -57,16 +56,18 @@ class TaskView:
     @property
     def key_bindings(self) -> dict[str, WaitAction]:
         """The action for each key while the canary is waiting. One that is down cannot be approved with a key."""
-        wait = self.tracker.task.get("waits") or NO_WAIT
-        is_down = wait.get("evidence", {}).get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}
-        is_down |= self.tracker.summary.get("detail", "").startswith(DO_NOT_APPROVE)  # before the task has noticed it
+        wait, summary = self.tracker.task["waits"], self.tracker.summary
+        problem = wait["evidence"].get(CANARY_PROBLEM) if wait else None
+        is_down = problem in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}
+        is_down |= summary is not None and summary["detail"].startswith(DO_NOT_APPROVE)  # before the task notices it
         keys = {} if is_down else {"y": WaitAction.APPROVE}
-        return keys | ({"r": WaitAction.REJECT} if WaitAction.REJECT in wait.get("actions", ()) else {})
+        return keys | ({"r": WaitAction.REJECT} if wait and WaitAction.REJECT in wait["actions"] else {})
 
     @property
     def offers_snapshot(self) -> bool:
         """Whether a key takes a snapshot, which the summary offers only if the old version could restore it."""
-        return any(action["kind"] == ActionKind.TAKE_SNAPSHOT for action in self.tracker.summary.get("actions", ()))
+        summary = self.tracker.summary
+        return summary is not None and any(action["kind"] == ActionKind.TAKE_SNAPSHOT for action in summary["actions"])
 
     @property
     def confirmation_reason(self) -> str:
@@ -75,7 +76,7 @@ class TaskView:
             return "Shardlift could not check for a snapshot"
         for action in self.tracker.summary["actions"]:
             if action["kind"] == WaitAction.APPROVE:
-                return str(action.get("confirmation", ""))
+                return str(action["confirmation"])
         return "Approval cannot be undone"  # the summary reports a problem instead, such as a node that is down
 
     @property
@@ -96,23 +97,23 @@ class TaskView:
             output.add_headline(summary["state"], summary["sentence"])
         steps = sum(map(is_step_done, (row for name in task["current_nodes"] for row in tracker.nodes[name])))
         part = (task["nodes_completed"] + steps / len(SubStep)) / max(task["nodes_total"], 1)
-        add_progress_bar(output, part, ": ".join(filter(None, (self.hop_label, live.get("title")))))
+        add_progress_bar(output, part, ": ".join(filter(None, (self.hop_label, live["title"] if live else ""))))
         output.add_blank_line()
         add_cluster_health(below, live)
         prompt = OutputBuffer(output.console)
         if self.is_prompting and self.prompt_text:
             prompt.text(self.prompt_text, style="bold")
-        if summary.get("state", "running") != "running":
+        if summary and summary["state"] != "running":
             used = len(output.lines) + len(below.lines) + max(len(prompt.lines), 1)
-            self._add_wait_details(below, get_max_view_height(output) - used - _RESERVED_LINES)
+            self._add_wait_details(below, summary, get_max_view_height(output) - used - _RESERVED_LINES)
         if prompt.lines:
             below.add_blank_line().lines.extend(prompt.lines)
-        if task.get("phase") == Phase.PREPARES:
+        if task["phase"] == Phase.PREPARES:
             add_status_row(
                 output,
                 get_spinner_frame(output),
                 "hosts",
-                summary.get("detail", "preparing"),
+                summary["detail"] if summary else "preparing",
                 format_elapsed_time(task["created_at"], None),
             )
         self._add_nodes(output, get_max_view_height(output) - len(output.lines) - len(below.lines) - 1)
@@ -121,9 +122,8 @@ class TaskView:
         if below.lines:
             output.add_blank_line().lines.extend(below.lines)
 
-    def _add_wait_details(self, output: OutputBuffer, width: int) -> None:
+    def _add_wait_details(self, output: OutputBuffer, summary: api.SummaryDocument, width: int) -> None:
         """Add the wait reason and the operator's next steps, or print them above the view if they do not fit."""
-        summary = self.tracker.summary
         needs = OutputBuffer(output.console)
         if summary["detail"]:
             needs.text(get_summary_detail(summary))
@@ -172,9 +172,10 @@ class TaskView:
         current = next((row for row in rows if not is_step_done(row)), None)
         if current is None:
             downtime = tracker.format_node_downtime(name)
-            policy = tracker.task.get("policy", {})
-            work = ("script succeeded" * bool(policy.get("script")), "rebooted" * bool(policy.get("reboot")))
-            text = filter(None, (tracker.live.get("version"), *work, downtime and f"was down for {downtime}"))
+            policy = tracker.task["policy"]
+            work = ("script succeeded" * bool(policy["script"]), "rebooted" * bool(policy["reboot"]))
+            version = tracker.live["version"] if tracker.live else ""
+            text = filter(None, (version, *work, downtime and f"was down for {downtime}"))
             took = format_elapsed_time(rows[0]["begin"], rows[-1]["begin"])
             return output.get_status_symbol("ok"), ", ".join(text) or "done", took
         if rows[0]["begin"] is None:
@@ -198,19 +199,20 @@ class TaskView:
         return get_spinner_frame(output), step, format_elapsed_time(current["begin"], None)
 
 
-def add_cluster_health(output: OutputBuffer, live: api.LiveDocument) -> None:
-    output.add_fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
+def add_cluster_health(output: OutputBuffer, live: api.LiveDocument | None) -> None:
+    if live:
+        output.add_fields({"cluster": live["health"], "clients": live["clients"]}, indent=2)
 
 
 def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
-    """Return the display state and headline of a finished task. Older servers send no summary."""
+    """Return the display state and headline of a finished task."""
     task = tracker.task
     summary = tracker.summary
     succeeded = task["status"] == TaskStatus.SUCCESS
-    if succeeded and tracker.live.get("result"):
+    if succeeded and tracker.live and tracker.live["result"]:
         return "ok", f"{tracker.live['result']}."
     if summary:
-        was_aborted = not succeeded and task["aborting"] and not tracker.summarized_task.get("undone_by")
+        was_aborted = not succeeded and task["aborting"] and not tracker.summarized_task["undone_by"]
         state = "warn" if was_aborted or (not succeeded and summary["state"] == "unknown") else summary["state"]
         return state, f"{summary['sentence']}."
     done = f"{task['nodes_completed']} of {pluralize(task['nodes_total'], 'node')}"
@@ -222,39 +224,29 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
     task = tracker.task
     summary = tracker.summary
     live = tracker.live
-    has_details = all((live, summary))  # an older server sends neither
-    notes = live["notes"] if has_details else task["fail_message"]
+    state, next_steps = (summary["state"], summary["steps"]) if summary else ("", [])
+    notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
-        output.add_fields(
-            {
-                "cluster": live["health"] if has_details and summary.get("state") == "trouble" else "",
-                "note": notes,
-                **_describe_patch_job(task),
-            },
-            indent=2,
-        )
-        reminders = [step for step in summary.get("steps", ()) if step.get("rule") == "others_in_order"]
-        add_steps(output, reminders)
+        health = live["health"] if live and state == "trouble" else ""
+        output.add_fields({"cluster": health, "note": notes, **_describe_patch_job(task)}, indent=2)
+        add_steps(output, [step for step in next_steps if step["rule"] == "others_in_order"])
         return
-    if summary.get("detail"):
+    if summary and summary["detail"]:
         output.add_blank_line().text(get_summary_detail(summary), indent=2)
-    output.add_blank_line().add_fields(
-        {"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2
-    )
+    cluster_fields = {"cluster": live["health"], "nodes": live["releases"]} if live else {}
+    output.add_blank_line().add_fields({**cluster_fields, "note": notes}, indent=2)
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         listed = {"retry", "reject", "approve"}  # below, or in the note
-        steps = [
-            step for step in summary.get("steps", ()) if listed.isdisjoint(action["kind"] for action in step["actions"])
-        ]
+        steps = [step for step in next_steps if listed.isdisjoint(action["kind"] for action in step["actions"])]
         add_steps(output.add_blank_line(), steps)
         output.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
         output.text("Or abort the task:").command(abort)
-    elif summary.get("state") in {"trouble", "needs_operator"}:
-        add_next_steps(output.add_blank_line(), {**summary, "way_back": []}, NO_TASK)
+    elif summary and state in {"trouble", "needs_operator"}:
+        add_next_steps(output.add_blank_line(), {**summary, "way_back": []}, None)
 
 
 def _describe_patch_job(task: api.TaskDocument) -> dict[str, str]:
     """Return the fields that report the script and the reboots of a successful restart."""
-    policy, hosts = task.get("policy", {}), pluralize(task["nodes_total"], "node")
-    script = f"{policy.get('script')} succeeded for {hosts}; `task show --verbose` has its output"
-    return {"script": script * bool(policy.get("script")), "reboot": f"done for {hosts}" * bool(policy.get("reboot"))}
+    policy, hosts = task["policy"], pluralize(task["nodes_total"], "node")
+    script = f"{policy['script']} succeeded for {hosts}; `task show --verbose` has its output"
+    return {"script": script * bool(policy["script"]), "reboot": f"done for {hosts}" * bool(policy["reboot"])}

@@ -3,7 +3,6 @@
 from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_NOW, NO_WAIT
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
@@ -26,8 +25,8 @@ def print_upgrade_path(client: NativeApiClient, path: api.UpgradePathDocument, *
     has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
     cluster = client.get("clusters", path["cluster_id"], states=is_running or has_task)
     output = OutputBuffer(make_stdout_console())
-    is_interrupted = (cluster.get("now") or NO_NOW).get("interrupted")
-    if summary := (is_running or is_interrupted) and cluster.get("summary"):
+    is_interrupted = cluster["now"] is not None and cluster["now"]["interrupted"]
+    if summary := (is_running or is_interrupted) and cluster["summary"]:
         output.add_headline(summary["state"], f"{summary['sentence']}.")
     else:
         output.add_headline(*_build_headline(path, cluster["name"]))
@@ -39,11 +38,10 @@ def print_upgrade_path(client: NativeApiClient, path: api.UpgradePathDocument, *
         rows.append((output.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
     if len(rows) > 1:
         output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
-    is_resumed = (path.get("waits") or NO_WAIT).get("kind") == WaitKind.HOP_BLOCKED and path["look_at"] is None
-    if is_running and path["waiting_for"] and not (is_interrupted or is_resumed):
-        add_remedy(
-            output, f"Waiting for {path['waiting_for']}", (path.get("waits") or NO_WAIT).get("commands"), indent=0
-        )
+    if is_running and (wait := path["waits"]) and not is_interrupted:
+        is_resumed = wait["kind"] == WaitKind.HOP_BLOCKED and wait["until"] is None
+        if not is_resumed:
+            add_remedy(output, f"Waiting for {path['waiting_for']}", wait["commands"], indent=0)
     output.print()
 
 

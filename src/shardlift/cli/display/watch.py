@@ -4,11 +4,10 @@ import math
 import sys
 import time
 from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_STATUS, NO_TASK
 from shardlift.cli.connection.lookups import find_upgrade_path
 from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
 from shardlift.cli.display.announcements import announce_notices, announce_stages
@@ -25,7 +24,7 @@ from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
 from shardlift.cli.display.task_view import SNAPSHOT_KEY, TaskView, add_result_details, describe_task_result
-from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.errors import ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskKind, TaskStatus, WaitAction, WaitKind
 from shardlift.model.wait import CanaryProblem
@@ -78,7 +77,7 @@ def follow_task(
         return report_operator_wait(session, waiting.tracker, waiting.tracker.get_full_task())
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
-            task_id = tracker.summarized_task.get("undone_by") or task_id
+            task_id = tracker.summarized_task["undone_by"] or task_id
         watch_command = command("shardlift task watch {}", task_id)
         end = command("shardlift task abort {} --watch", task_id)
         watch_command, end = (
@@ -86,16 +85,16 @@ def follow_task(
             _shorten_reference_if_terminal(end, tracker),
         )
         return report_interruption(session, cluster_id, watch_command, end, lambda: client.get("tasks", task_id))
-    if undoing and (recovery_id := tracker.summarized_task.get("undone_by")):
+    if undoing and (recovery_id := tracker.summarized_task["undone_by"]):
         last = tracker = TaskTracker(client.get("tasks", recovery_id, summary=True))
     print_task_result(last)
     is_upgraded = (tracker.task["kind"], tracker.task["status"]) == (TaskKind.UPGRADING, TaskStatus.SUCCESS)
-    if is_upgraded and tracker.summary.get("state") in {"waiting", "needs_operator"}:
-        follow_path = command("shardlift route watch {}", tracker.summarized_task.get("cluster_name") or cluster_id)
+    if is_upgraded and tracker.summary and tracker.summary["state"] in {"waiting", "needs_operator"}:
+        follow_path = command("shardlift route watch {}", tracker.summarized_task["cluster_name"] or cluster_id)
         print_notice(
             "its upgrade path has more hops; " + format_watch_hint(session, follow_path, tracker.task["cluster_id"])
         )
-    is_done = tracker.task["status"] == TaskStatus.SUCCESS and not tracker.task.get("has_unrotated_repositories")
+    is_done = tracker.task["status"] == TaskStatus.SUCCESS and not tracker.task["has_unrotated_repositories"]
     return CommandResult(0 if is_done else 1, tracker.get_full_task())
 
 
@@ -114,10 +113,8 @@ def report_operator_wait(session: Session, tracker: TaskTracker, document: Mappi
     The command succeeds only at a wait that it has asked for: a canary that is up, or the work of `--by-hand`. The
     task's own record is not enough, because no process may have been watching the canary.
     """
-    status = NO_STATUS
-    with suppress(NotFoundError):  # an older server
-        status = session.get_client().get("tasks", tracker.task["task_id"], "status")
-    problem = status.get("connection_problem") or status.get("canary_problem")
+    status = session.get_client().get("tasks", tracker.task["task_id"], "status")
+    problem = status["connection_problem"] or status["canary_problem"]
     is_canary = tracker.operator_wait_kind == WaitKind.APPROVAL
     if summary := status["summary"] if problem or not is_canary else can_redraw() and tracker.summary:
         output = add_summary(OutputBuffer(make_stderr_console()), summary).add_blank_line()
@@ -144,7 +141,7 @@ def follow_task_and_recovery(
     client = session.get_client()
     has_new_events = tracker.is_running or since is not None
     _Watcher(session, tracker, since, can_prompt=can_prompt, hop=hop).follow()
-    if tracker.task["status"] == TaskStatus.SUCCESS or not (recovery_id := tracker.summarized_task.get("undone_by")):
+    if tracker.task["status"] == TaskStatus.SUCCESS or not (recovery_id := tracker.summarized_task["undone_by"]):
         return tracker
     recovery = TaskTracker(client.get("tasks", recovery_id, summary=True))
     if recovery.is_running and can_redraw():
@@ -165,7 +162,7 @@ class _Watcher:
         self._can_prompt = can_prompt and is_interactive()
         self._has_explained_approval = False
         self._session = session
-        self._earlier_stages = frozenset(tracker.task.get("stages", ()))
+        self._earlier_stages = frozenset(tracker.task["stages"])
         self._view = TaskView(tracker, hop)
         self._screen = LiveDisplay(self._view.draw) if can_redraw() and tracker.is_running else None
         logs = (session.verbose or not can_redraw()) and (tracker.is_running or since is not None)
@@ -214,8 +211,8 @@ class _Watcher:
     def _show_warnings(self) -> None:
         task = self._tracker.task
         # A task that prepares its own hosts finishes these stages while it is being watched.
-        announce_stages(self._session, (line for line in task.get("stages", ()) if line not in self._earlier_stages))
-        announce_notices(self._session, task.get("warnings", ()))
+        announce_stages(self._session, (line for line in task["stages"] if line not in self._earlier_stages))
+        announce_notices(self._session, task["warnings"])
 
     def _prompt_for_approval(self) -> None:
         """Prompt for the canary's approval until the user presses a key or the wait is resolved elsewhere."""
@@ -304,11 +301,11 @@ def print_task_result(tracker: TaskTracker, hop: str = "", *, path_goes_on: bool
     add_result_details(
         output, tracker, _shorten_reference_if_terminal(retry, tracker), _shorten_reference_if_terminal(abort, tracker)
     )
-    if not (path_goes_on and tracker.task["status"] == TaskStatus.SUCCESS):  # otherwise the path's wait shows this
-        add_rollback_options(
-            output, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else NO_TASK
-        )
-    add_aftermath(output, tracker.summary)
+    if summary := tracker.summary:
+        if not (path_goes_on and tracker.task["status"] == TaskStatus.SUCCESS):  # otherwise the path's wait shows this
+            task = tracker.summarized_task if make_stderr_console().is_terminal else None
+            add_rollback_options(output, summary, task)
+        add_aftermath(output, summary)
     output.print()
 
 

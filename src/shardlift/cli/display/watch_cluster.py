@@ -91,7 +91,7 @@ def describe_pending_upgrade(path: api.UpgradePathDocument, ref: str) -> str:
     target = format_release(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
-    wait = f", and is waiting for {waits['reason']}" if (waits := path.get("waits")) else ""
+    wait = f", and is waiting for {waits['reason']}" if (waits := path["waits"]) else ""
     return advise("An upgrade to {} is pending{}. To follow it, run `shardlift task watch {}`", target, wait, ref)
 
 
@@ -120,7 +120,7 @@ def follow_upgrade_path_in_group(
     """
     client = session.get_client()
     path = client.get("clusters", ref, "route")
-    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and (group_id := path.get("group_id")):
+    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and (group_id := path["group_id"]):
         members = client.get("groups", group_id)["clusters"]
         before = members[: [member["cluster_id"] for member in members].index(path["cluster_id"])]
         if outcome := follow_group_members(session, before, ref, can_prompt=can_prompt):

@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, cast
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.fallbacks import NO_LIVE, NO_PATH, NO_TASK, NO_WAIT
 from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
 from shardlift.cli.display.activities import HEARTBEAT_S
 from shardlift.cli.display.announcements import announce_stages, announce_task
@@ -24,7 +23,7 @@ from shardlift.cli.display.screen import (
     print_log_line,
 )
 from shardlift.cli.display.summary import add_next_steps, get_summary_detail
-from shardlift.cli.display.task_tracker import TaskTracker
+from shardlift.cli.display.task_tracker import TaskTracker, get_wait_kind
 from shardlift.cli.display.task_view import add_cluster_health
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import (
@@ -127,7 +126,7 @@ def _follow_upgrade_path_tasks(
         tracker = TaskTracker(client.get("tasks", task_id, summary=True))
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
-            announce_task(session, tracker.task, tracker.summarized_task.get("cluster_name") or "")
+            announce_task(session, tracker.task, tracker.summarized_task["cluster_name"] or "")
         last = follow_task_and_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
         print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
@@ -136,25 +135,32 @@ def _follow_upgrade_path_tasks(
 
 def _is_next_hop_pending(path: api.UpgradePathDocument, shown: int) -> bool:
     """Return whether the upgrade path is between two hops and can continue without an operator."""
-    needs_operator = wait["kind"] in OPERATOR_WAITS if (wait := path.get("waits")) else path["waiting_for"] is not None
+    needs_operator = get_wait_kind(path) in OPERATOR_WAITS
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not needs_operator
 
 
 def _request_new_check(client: NativeApiClient, path: api.UpgradePathDocument) -> api.UpgradePathDocument:
     """Request a new check of a blocked hop, since the operator may have fixed the cause."""
-    if (path.get("waits") or NO_WAIT).get("kind") != WaitKind.HOP_BLOCKED or _is_recheck_due(path):
+    if (next_check := _get_next_check_time(path)) is None or _is_recheck_due(path):
         return path
     try:
         return client.post("clusters", path["cluster_id"], "route", "resume")
     except ShardliftError:  # a read-only key, or the path has just ended
-        print_notice(f"showing the result of an earlier check; the next one is at {format_timestamp(path['look_at'])}")
+        print_notice(f"showing the result of an earlier check; the next one is at {format_timestamp(next_check)}")
         return path
+
+
+def _get_next_check_time(path: api.UpgradePathDocument) -> str | None:
+    """Return when a blocked hop is checked again. None if no hop is blocked, or if a check has been requested."""
+    wait = path["waits"]
+    return wait["until"] if wait and wait["kind"] == WaitKind.HOP_BLOCKED else None
 
 
 def _is_recheck_due(path: api.UpgradePathDocument) -> bool:
     """Return whether a blocked hop is due to be checked again, in which case its last result may be stale."""
-    blocked = (path.get("waits") or NO_WAIT).get("kind") == WaitKind.HOP_BLOCKED
-    return blocked and (path["look_at"] is None or datetime.fromisoformat(path["look_at"]) <= datetime.now(UTC))
+    if (next_check := _get_next_check_time(path)) is None:
+        return get_wait_kind(path) == WaitKind.HOP_BLOCKED
+    return datetime.fromisoformat(next_check) <= datetime.now(UTC)
 
 
 def _wait_for_recheck(client: NativeApiClient, path: api.UpgradePathDocument) -> api.UpgradePathDocument:
@@ -171,14 +177,14 @@ def _wait_for_next_upgrade_task(session: Session, path: api.UpgradePathDocument,
     path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
     if not _is_next_hop_pending(path, shown):
         return path
-    summarized = NO_PATH
+    summarized: api.UpgradePathDocument | None = None
     last_reason = None
     summarized_s = -math.inf
     redraws = can_redraw()
     changed_s = logged_s = time.monotonic()
     with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized, changed_s)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
-            announce_stages(session, (path.get("waits") or NO_WAIT).get("evidence", {}).get(STAGES, ()))
+            announce_stages(session, path["waits"]["evidence"].get(STAGES, ()) if path["waits"] else ())
             if changed := path["waiting_for"] != last_reason:
                 last_reason, changed_s = path["waiting_for"], time.monotonic()
             if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
@@ -199,14 +205,18 @@ def _wait_for_next_upgrade_task(session: Session, path: api.UpgradePathDocument,
 
 def _is_working(path: api.UpgradePathDocument) -> bool:
     """Return whether a stage is in progress. The wait for a window or another cluster can take days."""
-    wait = path.get("waits") or NO_WAIT
-    return wait.get("kind") in {WaitKind.PREPARE, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
+    wait = path["waits"]
+    if wait is None:
+        return False
+    return wait["kind"] in {WaitKind.PREPARE, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
 
 
-def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument, since_s: float) -> None:
-    if (hops := path.get("hops")) and hops[-1]["status"] == TaskStatus.SUCCESS:
+def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument | None, since_s: float) -> None:
+    if path is None:
+        return
+    if path["hops"][-1]["status"] == TaskStatus.SUCCESS:
         return  # the result has been printed, and the path is about to end
-    if summary := path.get("summary"):
+    if summary := path["summary"]:
         output.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
             add_progress_bar(
@@ -217,8 +227,8 @@ def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument, sinc
             add_status_row(output.add_blank_line(), get_spinner_frame(output), "", summary["detail"], took)
         else:
             output.add_blank_line().text(get_summary_detail(summary), indent=2)
-        add_cluster_health(output.add_blank_line(), path["live"] or NO_LIVE)
-    elif path.get("waiting_for"):
+        add_cluster_health(output.add_blank_line(), path["live"])
+    elif path["waiting_for"]:
         output.add_headline("waiting", f"The upgrade is waiting for {path['waiting_for']}")
 
 
@@ -236,9 +246,9 @@ def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: api.Upgr
             output, "warn", f"The upgrade path of {ref} ended after {done} of {pluralize(len(hops), 'hop')}."
         )
     elif done == path["hop"]:  # a failed hop has already printed its next steps
-        if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
+        if summary := client.get("clusters", path["cluster_id"], "route", summary=True)["summary"]:
             add_or_log_headline(output, summary["state"], f"{summary['sentence']}.")
-            add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, NO_TASK)
+            add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, None)
         else:
             add_or_log_headline(output, "needs_operator", f"The upgrade is waiting for {path['waiting_for']}")
     output.print()

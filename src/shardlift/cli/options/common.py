@@ -88,7 +88,7 @@ def build_policy_body(
         "windows": read_window_options(window),
         "by_hand": by_hand,
         "host_command": split_command_option(host_command or "", "--host-command"),
-        **({"downtime": True} if downtime else {}),  # older servers reject this field
+        "downtime": downtime,
     }
 
 

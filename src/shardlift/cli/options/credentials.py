@@ -125,16 +125,11 @@ def read_compose_variables(names: Sequence[str], compose: str | None) -> dict[st
 
 
 def build_host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:
-    """Build the host access fields of an adoption request.
-
-    The `here` and `compose` fields are omitted when unset, because older servers reject them.
-    """
+    """Build the host access fields of an adoption request."""
     if here and ssh is not None:
         raise UsageError("--here and --ssh cannot be combined", field="--here", remedy="specify only one of them")
     if compose is None:
-        return {"ssh": build_ssh_credentials("@" if here else ssh, sudo_password_file)} | (
-            {"here": True} if here else {}
-        )
+        return {"ssh": build_ssh_credentials("@" if here else ssh, sudo_password_file), "here": here}
     if ssh is None:
         directory = os.path.abspath(os.path.expanduser(compose))  # noqa: PTH100, PTH111 - keeps links, and never raises
         return {"ssh": build_ssh_credentials("@", sudo_password_file), "compose": {"directory": directory}}

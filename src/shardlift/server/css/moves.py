@@ -11,7 +11,7 @@ from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequ
 from shardlift.server.auth.callers import ClusterCaller, CssCluster
 from shardlift.server.bodies import parse_css_body
 from shardlift.server.css import schemas, strict
-from shardlift.server.css.compat import resolve_agency
+from shardlift.server.css.agencies import resolve_agency
 from shardlift.server.css.deadline import create_request_deadline
 from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import (

@@ -4,7 +4,7 @@ import re
 from typing import Annotated, Literal
 
 from fastapi import Query
-from pydantic import AliasChoices, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
 from shardlift.server.names import IntegerValidator, PageSize, StartIndex
 
@@ -70,7 +70,7 @@ class UpgradeCoreBody(BaseModel):
     cluster_load_check: LenientBool = Field(
         default=False,
         validation_alias=AliasChoices("cluster_load_check", "check_load"),
-        description="Refuse while the nodes are under load. Older clients call it `check_load`.",
+        description="Refuse while the nodes are under load. Some CSS SDK versions call it `check_load`.",
     )
     batch_size: int = Field(
         default=1,
@@ -101,8 +101,6 @@ class AzMigrateBody(BaseModel):
 
 class CssRestartBody(BaseModel):
     """The nodes to restart. If the request has no body, all nodes are restarted."""
-
-    model_config = ConfigDict(title="RestartBody")  # the released name in the OpenAPI document
 
     type: Literal["role", "node", "az"] = Field(default="role", description="The type of selector in `value`")
     value: str = Field(

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import structlog
 from fastapi import APIRouter, Path, Request, Response
-from pydantic import AliasChoices, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
 from shardlift.access.permissions import Permission, authorize_as, has_permission
 from shardlift.errors import EngineError, NotFoundError, RefusedError, make_usage_error
@@ -101,7 +101,7 @@ class SnapshotList(BaseModel):
 class RestoreSnapshotBody(BaseModel):
     """A request to restore a snapshot, with the target cluster, the indices and their new names.
 
-    The camelCase field names that older clients use, such as `targetCluster`, are also accepted.
+    The camelCase field names that some CSS clients use, such as `targetCluster`, are also accepted.
     """
 
     target_cluster: str = Field(
@@ -142,8 +142,6 @@ class _Policy(BaseModel):
 
 class SnapshotPolicyBody(_Policy):
     """The automatic snapshot policy. If `enable` is false, only `delete_auto` applies."""
-
-    model_config = ConfigDict(title="PolicyBody")  # the released name in the OpenAPI document
 
     enable: LenientBool = Field(description="Whether snapshots are taken automatically")
 

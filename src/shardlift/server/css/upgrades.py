@@ -14,7 +14,7 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.server.auth.callers import Caller, ClusterCaller, CssCluster, authorize_css_caller
 from shardlift.server.bodies import parse_css_body
 from shardlift.server.css import schemas, strict
-from shardlift.server.css.compat import resolve_agency, resolve_upgrade_type
+from shardlift.server.css.agencies import resolve_agency
 from shardlift.server.css.deadline import create_request_deadline
 from shardlift.server.css.documents import ImageInfo, ImageList, UpgradeDetailPage
 from shardlift.server.css.pages import UpgradeDetailCache, find_catalog_image
@@ -141,7 +141,7 @@ async def upgrade_core(
             # CSS clients expect `drain`, unless the cluster has its own strategy.
             strategy=Strategy.DRAIN if caller.cluster.strategy is Strategy.AUTO else caller.cluster.strategy,
             agency=agency,
-            upgrade_type=resolve_upgrade_type(request, UPGRADE_TYPES[body.upgrade_type], caller.cluster, image),
+            upgrade_type=UPGRADE_TYPES[body.upgrade_type],
             backup_check=body.indices_backup_check,
             load_check=load_check,
         ),

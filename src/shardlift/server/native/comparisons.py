@@ -43,9 +43,8 @@ class SkippedLines(RequestBody):
 
 
 class SamplingBody(RequestBody):
-    """The file that the client read, and the lines that it omitted when it sampled a slow log."""
+    """The lines that the client omitted when it sampled a slow log."""
 
-    file: str = Field(default="", max_length=4096, description="Its path on the client, for suggested commands")
     gaps: list[tuple[PositiveInt, PositiveInt]] = Field(
         default=[], description="Pairs of a line in `queries` and the number of lines removed before it"
     )
@@ -68,7 +67,8 @@ class CompareBody(RequestBody):
         default=None, ge=0, description="How long to capture live searches; by default, while the sandbox starts"
     )
     queries: str | None = Field(default=None, description="The text of a query file, in any supported format")
-    sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` comes from a file")
+    file: str = Field(default="", max_length=4096, description="That file's path on the client, for suggested commands")
+    sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` is a slow log sample")
     fail_on: list[Annotated[str, Field(max_length=255)]] = Field(
         default=[], max_length=20, description="Which findings fail the `gate`, such as `application`"
     )
@@ -142,7 +142,6 @@ class ChangedDefaultDocument(Document):
     old: str | None = Field(description="The current version's default; null if it lacks the setting")
     new: str = Field(description="The target version's default")
     effect: str = Field(description="What an application or operator will notice; empty if no effect is known")
-    description: str = Field(description="The other fields, as text")
 
 
 class TallyDocument(Document):
@@ -252,7 +251,7 @@ async def begin_comparison(caller: ClusterDep) -> ComparisonDocument:
         body.queries,
         body.values,
         fail_on=parse_comma_list(body.fail_on),
-        file_path=body.sampling.file,
+        file_path=body.file,
         gaps=dict(body.sampling.gaps),
         skipped=tuple(
             Omission(str(omission.reason), omission.count, tuple(omission.names)) for omission in body.sampling.skipped

@@ -64,9 +64,6 @@ class ExistingBody(AccessBody, RuleOptionsBody):
     via: Via = Field(default_factory=list)
     canary: bool = Field(default=False, description="Plan the upgrade with a canary")
     downtime: bool = Field(default=False, description="All nodes stop together")
-    # Not strict, for backward compatibility with values such as "2" and "yes".
-    batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
-    backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
 
 
 class ExistingAnswer(CheckAnswer):

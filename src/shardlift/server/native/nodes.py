@@ -6,7 +6,6 @@ from fastapi import APIRouter, Path
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.model.cluster import normalize_node_name
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.names import is_valid_ref
@@ -57,7 +56,6 @@ async def task_nodes(task: TaskDep, start: Start = 1, limit: Limit = 10) -> Task
 @authorize_as(Permission.READ)
 async def task_node(task: TaskDep, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
     """Return one node of a task, with its 13 sub-steps, their evidence and their progress."""
-    node = node if node in task.total else normalize_node_name(node)
     if not is_valid_ref(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"
         raise NotFoundError("node not found in this task", remedy=remedy)

@@ -4,7 +4,7 @@ from dataclasses import fields
 from functools import cached_property
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, BeforeValidator, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
 from shardlift.model import Policy, Strategy
 from shardlift.model.requests import UpgradeRequest
@@ -99,6 +99,8 @@ class PolicyChangeBody(RequestBody):
 
 class StartResponse(BaseModel):
     """Base class for responses to requests that start an upgrade, and to the checks that precede them."""
+
+    model_config = ConfigDict(json_schema_serialization_defaults_required=True)
 
     snapshot_warnings: list[str] = Field(
         default=[], description="A sentence for each cluster that has no snapshot to fall back on"

@@ -307,7 +307,6 @@ class UpgradePathDocument(Document):
     group_id: str | None = Field(description="ID of its group; null if it started immediately and on its own")
     waits: WaitDocument | None = Field(description="Why it is waiting; null if it is not")
     waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")
-    look_at: Timestamp | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")
     created_at: Timestamp = Field(description="ISO 8601, UTC")
     ended_at: Timestamp | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
     hops: list[HopDocument] = Field(description="In order")
