@@ -102,7 +102,6 @@ def _parse_data_path(path: str, number: str, response: AgentResponse, indices: S
         return replace(data_path, problem=f"the engine's user cannot access all of {path}")
     if not get_rows("readable", 0):
         return replace(data_path, problem=f"{path} does not exist, or the engine's user cannot reach it")
-    # An older agent does not read the data of an interrupted move.
     if unexpected := {decode_text(name) for (name,) in get_rows("unexpected", 1)} - sizes.keys():
         return replace(data_path, problem=f"{path} has more node data in {min(unexpected)}")
     if data_path.size_kib is None:

@@ -46,7 +46,7 @@ class KeystoreTransfer:
         """Whether this is the package's own keystore, which root manages, and has no password."""
         node = self._node
         is_standard = node.is_vendor_package and (node.config, node.config_writer) == ("/etc/elasticsearch", "root")
-        can_engine_replace_tool = node.reports_progress and node.may_engine_own_home
+        can_engine_replace_tool = node.may_engine_own_home
         return is_standard and not can_engine_replace_tool and not (node.keystore and node.keystore.has_password)
 
     def _iter_set_aside_steps(self) -> Iterator[DiagnosisStep]:

@@ -19,10 +19,6 @@ from shardlift.model import EngineKind
 from shardlift.planning.advice.host_commands import EngineService
 
 _TIMEOUT_S = 660.0  # measuring a large data path takes minutes
-_UNKNOWN_PROGRESS = (
-    "the host agent is too old to report what earlier steps have done. If you ran any, update the agent and repeat the "
-    "diagnosis: they may have set the keystore aside, removed a plugin or moved the data"
-)
 # After an interrupted transaction, rpm has several versions, and prints the name once for each.
 _DUPLICATE_PACKAGE = re.compile(r"(opensearch|elasticsearch(?:-oss)?)\1{1,9}")
 _STATES = {
@@ -47,7 +43,6 @@ class UnitEvidence(NodeEvidence):
     config: str = ""
     config_writer: str = ""
     is_enabled: bool = True
-    reports_progress: bool = True
     may_engine_own_home: bool = True
     may_lack_bundled_plugins: bool = True
     has_linked_jdk: bool = False
@@ -128,16 +123,14 @@ async def read_unit_log(agent: HostAgent, unit: str) -> list[str]:
 async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentResponse) -> UnitEvidence:
     load_state, file_state = response.get_row("unit_file", 2)
     started_at_s = response.parse_process().started_at_s
-    reports_progress = bool(response.get_value("reports_progress"))
     installed_at_s = parse_decimal(response.get_value("installed_at_s"))
     duplicate = _DUPLICATE_PACKAGE.fullmatch(response.get_value("package"))
     node = replace(
         node,
         is_untried=bool(started_at_s and installed_at_s and installed_at_s > started_at_s),
         started_at_s=started_at_s,
-        reports_progress=reports_progress,
         may_engine_own_home=not response.get_value("read_only_home"),
-        may_lack_bundled_plugins=not reports_progress or bool(response.get_values("removed_plugin")),
+        may_lack_bundled_plugins=bool(response.get_values("removed_plugin")),
         has_linked_jdk=bool(response.get_value("linked_jdk")),
         linked_home=decode_text(response.get_value("linked_home")),
         can_root_relink=bool(response.get_value("root_owns_link")),
@@ -165,8 +158,6 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         is_bundled=bundled.__contains__,
     )
     node = replace(node, state=_classify_unit(node, response))
-    if node.state.is_down and not reports_progress:
-        node = replace(node, gaps=(*node.gaps, _UNKNOWN_PROGRESS))
     paths = response.get_values("data_path")
     if node.state is not ServiceState.RUNNING and not _matches_settings(paths, node):
         gap = f"Shardlift cannot resolve path.data: {node.settings['path.data']}"

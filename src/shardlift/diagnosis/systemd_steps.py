@@ -27,10 +27,6 @@ from shardlift.planning.advice.host_commands import PackageInstallation, is_offi
 from shardlift.releases.engine_release import EngineRelease
 
 _SECURITY = ("plugins.security.", "opendistro_security.")
-_PROGRESS_CHECK = (
-    "Check whether an earlier step has created {}-*. If so, update the host agent and repeat the diagnosis, because "
-    "the steps below restore no keystore or plugin that was already removed"
-)
 
 
 class UnitRunbook:
@@ -48,8 +44,6 @@ class UnitRunbook:
     def iter_steps(self) -> Iterator[DiagnosisStep]:
         node = self._node
         target = self._decision.target
-        if target is not None and not node.reports_progress:
-            yield DiagnosisStep(StepKind.STOP, node.host, _PROGRESS_CHECK.format(node.backup_prefix))
         if target is not None and steps.needs_only_restart(node, self._decision):
             yield self._make_start_step(target)
             return

@@ -38,7 +38,7 @@ from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.hosts.concurrency import map_concurrently
-from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.protocol import AgentMismatchError, HostUnreachableError
 from shardlift.messages.remedy import advise
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.model.wait import HOST_UNREACHABLE
@@ -152,7 +152,7 @@ class Executor:
         first = self._task.total[0]
         if context.hosts.inspects:
             await self._run.undo_log.record_host_files()
-        if (await context.journal.load_control_state(self._task.id)).aborting:
+        if await self._is_aborting():
             raise AbortedError("an operator aborted the task")
         try:
             await self._run.retry(lambda: prepare_task(context, self._task))
@@ -182,7 +182,7 @@ class Executor:
             await journal.record_wait(self._task.id, None)
 
     async def _contact_interrupted_hosts(self) -> None:
-        """Raise HostUnreachableError unless the hosts of all interrupted sub-steps respond."""
+        """Raise DriverError unless the hosts of all interrupted sub-steps respond, and have a usable agent."""
         replaces_dead_host = {plan.name for plan in self._task.plan.nodes if plan.host is not None and plan.host.model}
         interrupted = {row.node for row in self._task.steps if row.status is StepStatus.RUNNING} - replaces_dead_host
         await map_concurrently(sorted(interrupted), self._run.resume_state.is_node_running)
@@ -361,9 +361,11 @@ class Executor:
     async def _should_retry_later(self, error: ShardliftError) -> bool:
         """Return whether the task should be retried later instead of failing with this error.
 
-        Only an unreachable cluster or host qualifies. The host may just be rebooting, or another Shardlift process may
-        be able to reach it.
+        An unreachable cluster or host qualifies. The host may just be rebooting, or another Shardlift process may be
+        able to reach it. A refused host agent qualifies while a node is down, because only an agent can start it.
         """
+        if isinstance(error, AgentMismatchError):
+            return self._has_stopped_node() and not await self._is_aborting()
         if isinstance(error, StepFailedError) and not self._procedure.is_downtime_expected:  # it may have timed out
             try:
                 await self._context.engine.fetch_nodes()
@@ -372,13 +374,18 @@ class Executor:
         host_down = isinstance(error, HostUnreachableError)
         if not (host_down or (isinstance(error, EngineError) and error.status is None)):
             return False
-        stopped = host_down and any(
+        stopped = host_down and self._has_stopped_node()
+        return (stopped or not await self._is_aborting()) and self._try_later(stopped=stopped)
+
+    def _has_stopped_node(self) -> bool:
+        return any(
             self._run.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
             and not self._run.is_step_done(name, SubStep.NODE_START)
             for name in self._task.total
         )
-        aborting = (await self._context.journal.load_control_state(self._task.id)).aborting
-        return (stopped or not aborting) and self._try_later(stopped=stopped)
+
+    async def _is_aborting(self) -> bool:
+        return (await self._context.journal.load_control_state(self._task.id)).aborting
 
     async def _record_success(self, node: str, step: SubStep, outcome: StepResult) -> None:
         if is_last_step(self._run.rows, node, step):

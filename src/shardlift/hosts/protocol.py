@@ -38,6 +38,10 @@ class HostUnreachableError(DriverError):
     """The connection to a host was lost, or timed out. The last command may have run, not run, or still be running."""
 
 
+class AgentMismatchError(DriverError):
+    """The installed host agent has another protocol, and Shardlift cannot upload its own. No command has run."""
+
+
 @dataclass(frozen=True, slots=True)
 class CompletedCommand:
     """The result of a command that finished on a host. A lost connection raises HostUnreachableError instead.

@@ -64,8 +64,6 @@ class HomeChanges:
     `omitted`: the number of further files, which get no copy.
     `has_original`: whether the release's own trust store is available, which shows the added certificates.
     None if that depends on a download.
-    `is_partial`: the host agent is too old to find deleted files, and the files in plugins.
-    `is_home_only`: the host agent is too old to find `outside_files`.
     `unchecked`, `remedy`: why the differences are unknown, and what to do about it. Both are empty if they are known.
     """
 
@@ -73,9 +71,7 @@ class HomeChanges:
     omitted: int = 0
     trust_store: TrustStoreState = TrustStoreState.UNKNOWN
     has_original: bool | None = None
-    is_partial: bool = False
     unchecked: str = ""
     remedy: str = ""
     outside_files: tuple[HomeFile, ...] = ()
     edited_units: tuple[EditedUnit, ...] = ()
-    is_home_only: bool = False

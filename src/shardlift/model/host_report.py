@@ -19,7 +19,7 @@ class InstalledPackage:
 
     `kind`: deb, rpm, archive or compose.
     `state`: the dpkg status. Anything other than `installed` needs a repair, which `install` performs.
-    `engine_version`: read from the engine's own files, or empty if the host agent is too old to report it.
+    `engine_version`: read from the engine's own files, or empty if they do not show it.
     """
 
     kind: str
@@ -157,7 +157,6 @@ class HostReport:
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
     `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
-    `cannot_flush`: the cause and remedy if the host agent does not protect its work against a power cut.
     `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
     rollback could not restore it.
     `transport_certificates`: the files that authenticate the node to other nodes.
@@ -202,7 +201,6 @@ class HostReport:
     symlinked_files: tuple[str, ...] = ()
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
-    cannot_flush: tuple[str, str] | None = None
     cannot_restore: tuple[str, str] | None = None
     missing_programs: MissingPrograms = field(default_factory=MissingPrograms)
     findings: tuple[Finding, ...] = ()

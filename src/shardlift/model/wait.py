@@ -60,7 +60,7 @@ CANARY_CHANGED_AT = "canary_changed_at"
 CANARY_INCIDENTS = "canary_incidents"
 """The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
 HOST_UNREACHABLE = "host_unreachable"
-"""The evidence key of a wait that is true if a host has not responded, as opposed to the cluster."""
+"""The evidence key of a wait that is true if a host is unusable, as opposed to the cluster."""
 DO_NOT_APPROVE = "Do not approve the canary now."
 """The start of a summary's detail while the canary is unavailable."""
 

@@ -22,7 +22,8 @@ from shardlift.execution.rollback_data import delete_obsolete_rollback_data
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import TaskRun
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.protocol import AgentMismatchError, HostUnreachableError
+from shardlift.messages.remedy import get_commands
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
 from shardlift.model.wait import HOST_UNREACHABLE
@@ -325,9 +326,7 @@ class Runner:
         try:
             return await Executor(context, task, handle_event, should_retry).run()
         except (EngineError, DriverError, StepFailedError) as error:
-            reason = f"a response from the cluster and its hosts: {error.message}"
-            evidence = {HOST_UNREACHABLE: True} if isinstance(error, HostUnreachableError) else {}
-            await context.journal.record_wait(task.id, Wait(WaitKind.OTHER, reason, evidence))
+            await context.journal.record_wait(task.id, _describe_wait(error))
             raise
 
     async def _create_context(self, cluster: Cluster, journal: Journal, engine: Engine, task: Task) -> ClusterContext:
@@ -409,3 +408,12 @@ class Runner:
             task_id=task_id,
             hook_error=unreadable,
         )
+
+
+def _describe_wait(error: ShardliftError) -> Wait:
+    """Return what a task is waiting for after an error that only delays it."""
+    if isinstance(error, AgentMismatchError):
+        evidence = {HOST_UNREACHABLE: True, "commands": list(get_commands(error.remedy))}
+        return Wait(WaitKind.OTHER, f"an update of the host agent: {error.explanation}", evidence)
+    reason = f"a response from the cluster and its hosts: {error.message}"
+    return Wait(WaitKind.OTHER, reason, {HOST_UNREACHABLE: True} if isinstance(error, HostUnreachableError) else {})

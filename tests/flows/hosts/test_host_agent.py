@@ -155,17 +155,13 @@ async def test_agent_is_uploaded_again_after_reboot():
     assert host.commands[-1][:2] == ("sh", "-c")
 
 
-async def test_outdated_agent_is_reported_if_sudo_forbids_upload(wording):
+async def test_missing_agent_is_reported_if_sudo_forbids_upload():
     class RestrictedSudoHost(ScriptedAgentHost):
         async def run_as_root(self, argv, **rest):
             if argv[0] != AGENT:
                 raise DriverError("sudo on h1 refuses a command")
             return await super().run_as_root(argv, **rest)
 
-    with pytest.raises(DriverError) as error:
-        await HostAgent(RestrictedSudoHost(version="digest\tprevious\n")).fetch_process(UNIT)
-    assert error.value.message == wording
-    assert "shardlift host agent" in str(error.value.remedy)
     with pytest.raises(DriverError, match="sudo on h1 refuses"):
         await HostAgent(RestrictedSudoHost()).fetch_process(UNIT)
 

@@ -157,14 +157,3 @@ async def test_jvm_of_each_variable_is_reported(host: AgentShell) -> None:
     output = inspect_with_variables(host, _BOTH_VARIABLES)
     jvms = (await HostAgent(make_host_with_agent(startable=output)).inspect_startup("opensearch.service")).jvms
     assert (jvms.java_home.path, jvms.engine_variable.path) == ("/a/bin/java", "/b/bin/java")
-
-
-@pytest.mark.parametrize(
-    ("variables", "rows"),
-    [
-        ("JAVA_HOME=/a\n", ["java\t/a/bin/java\t", "java_variable\tJAVA_HOME"]),
-        (_BOTH_VARIABLES, ["java\t/b/bin/java\t"]),
-    ],
-)
-def test_earlier_releases_still_get_the_preferred_jvm(host: AgentShell, variables: str, rows: list[str]) -> None:
-    assert [row for row in inspect_with_variables(host, variables).splitlines() if row.startswith("java")] == rows

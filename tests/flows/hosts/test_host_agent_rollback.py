@@ -245,7 +245,6 @@ def test_cleanup_preserves_rollback_data(host: AgentShell) -> None:
         pytest.param("mv one/nodes/0/indices elsewhere; ln -s $HOST/elsewhere one/nodes/0/indices", id="symlink"),
         pytest.param("mkdir disk/nodes/1", id="several-nodes"),
         pytest.param("mv disk/nodes/0/_state elsewhere", id="no-data"),
-        pytest.param("echo 'path.shared_data: /more' >>engine/config/elasticsearch.yml", id="shared-data"),
     ],
 )
 def test_check_detects_data_that_cannot_be_saved_for_rollback(host: AgentShell, damage: str, wording) -> None:

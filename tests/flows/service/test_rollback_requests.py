@@ -109,7 +109,7 @@ async def test_web_ui_shows_rehearsal_and_can_skip_it(views: ClusterViews) -> No
     [
         (Rehearsal(starts=None, cause="too little memory"), 1, "too little memory"),
         (Rehearsal(starts=True, unchecked_reason="no room for the metadata"), 1, "no room for the metadata"),
-        (DriverError("the agent is too old"), 1, "the agent is too old"),
+        (DriverError("the disk is full"), 1, "the disk is full"),
         (RehearsalDriver.result, 3600, "timed out"),
     ],
 )

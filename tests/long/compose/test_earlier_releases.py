@@ -2,9 +2,10 @@
 
 import pytest
 
-from tests.support.compose.earlier_release import COMMITS, upgrade_with_earlier_release
+from tests.support.compose.earlier_release import upgrade_with_earlier_release
 from tests.support.compose.examples import DASHBOARDS_SERVICE, FAKE_NEW, FAKE_OLD, start_fake_node
 from tests.support.compose.projects import NAME, SampleProject
+from tests.support.real_hosts.earlier_releases import COMMITS
 
 pytestmark = [pytest.mark.needs("git"), pytest.mark.parametrize("commit", COMMITS)]
 

@@ -3,15 +3,12 @@
 The hosts, systemd, apt and dpkg are real. The engine is `tests/support/diagnosis/replay_engine.py`.
 """
 
-import json
 from dataclasses import replace
 
 import pytest
 
-from shardlift.diagnosis.steps import DiagnosisStep
 from tests.support.diagnosis import broken_nodes
 from tests.support.diagnosis.replay_node import (
-    HOST,
     Fault,
     ReplayNode,
     assert_secrets,
@@ -19,9 +16,6 @@ from tests.support.diagnosis.replay_node import (
     list_host_steps,
     split_steps,
 )
-from tests.support.real_hosts.books import BooksCluster
-from tests.support.real_hosts.earlier_releases import EarlierRelease
-from tests.support.real_hosts.installed_agent import USER, InstalledAgent
 
 _HALF = '$real "$@" | head -c 5000'
 _DATA_COPY = Fault("tar", "/var/lib", _HALF, kills=True)
@@ -56,7 +50,6 @@ _FAULTS = {
     "Let the user": [Fault("chmod", "keystore", kills=True)],
     "Start": [Fault("systemctl", "^start")],
 }
-_EARLIER_RELEASE = "d123409e"
 
 
 def recover_without_failure(node):
@@ -134,56 +127,6 @@ def test_killed_rpm_transaction_does_not_change_result(rack, tmp_path):
     problems = sweep(node, steps, [("Install", _POSTINST)], expected)
 
     assert not problems, problems[0]
-
-
-@pytest.fixture
-def earlier_release(rack, tmp_path, monkeypatch):
-    monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(rack.home / "ssh_config"))
-    monkeypatch.delenv("PYTHONPATH", raising=False)
-    return EarlierRelease(_EARLIER_RELEASE, tmp_path / "earlier")
-
-
-def list_earlier_steps(release):
-    steps = json.loads(release.run("diagnose", "--ssh", f"ops@{HOST}", "--json", code=3))["steps"]
-    return [DiagnosisStep(step["kind"], step["host"], step["text"], step["commands"]) for step in steps]
-
-
-@pytest.mark.parametrize(
-    ("name", "cases"),
-    [
-        ("back", [("Save", _DATA_COPY), ("Move", _DATA_MOVE), ("Install", _APT), ("Add", _IMPORT)]),
-        ("forward_after_downgrade", [("Install", replace(_APT, kills=True))]),  # leaves its mask and its setting
-        ("outdated_plugin", [("Replace", _PLUGIN_INSTALLATION)]),
-    ],
-)
-def test_diagnosis_continues_steps_of_earlier_release(rack, tmp_path, earlier_release, name, cases):
-    node = ReplayNode(rack, tmp_path, getattr(broken_nodes, name.upper()))
-    steps = list_earlier_steps(earlier_release)
-    node.follow(steps[:2])  # that release always copies the data
-    node.recover()
-    expected = node.describe()
-    assert {"ActiveState=active", "data copies: 1"} <= expected
-    assert_secrets(expected)
-
-    problems = sweep(node, steps, cases, expected)
-
-    assert not problems, "\n\n".join(problems)
-
-
-def test_diagnosis_with_earlier_agent_reports_that_progress_is_unknown(rack, tmp_path, earlier_release):
-    node = ReplayNode(
-        rack, tmp_path, replace(broken_nodes.BACK, manual_steps={"Check whether": "! ls /var/backups/el*"})
-    )
-    InstalledAgent(BooksCluster(rack, tmp_path, hosts=(HOST,))).install(earlier_release.run("host", "agent"))
-    node.follow(split_steps(node.diagnose(USER).steps, "Install")[0])
-
-    diagnosis = node.diagnose(USER)
-
-    (gap,) = diagnosis.nodes[0].node.gaps
-    assert "agent is too old" in gap
-    assert "keystore aside" in gap
-    earlier, check = split_steps(diagnosis.steps, "Check whether an earlier step")
-    assert (earlier, check.commands) == ((), ())
 
 
 def test_backup_of_configuration_does_not_satisfy_steps_that_need_data(rack, tmp_path):

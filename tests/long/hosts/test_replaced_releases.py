@@ -5,16 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli_process import run_cli_command
 from tests.support.real_hosts.books import VERSION, BooksCluster
-from tests.support.real_hosts.earlier_releases import EarlierRelease
 from tests.support.real_hosts.fake_cluster import KINDS, TARGET, add_fake_images, create_fake_cluster, replace_release
 from tests.support.real_hosts.fake_release import PLUGIN
-from tests.support.real_hosts.installed_agent import InstalledAgent
-from tests.support.real_hosts.operators import CliOperator, start_operator_session
+from tests.support.real_hosts.operators import start_operator_session
 from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.upgrades import (
-    export_credentials,
     fetch_node_versions,
     fetch_start_times,
     wait_for_host_cleanup,
@@ -105,36 +101,3 @@ def test_canary_rejection_restores_old_version_if_target_was_preinstalled(
         operator.run("task", "reject", "books", "--watch")
     assert fetch_node_versions(books) == [VERSION] * 3
     assert rack.run(canary, _SHOW_DEFAULTS) == defaults
-
-
-@pytest.mark.needs("git")
-def test_wrong_version_in_earlier_release_rollback_data_is_detected(
-    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    books, earlier = create_replaced_node(rack, tmp_path), EarlierRelease("46806acb", fast_home)
-    agent, operator = InstalledAgent(books), CliOperator(books, fast_home)
-    export_credentials(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
-    agent.install(earlier.run("host", "agent"))
-    separate = CliOperator(books, tmp_path / "separate")  # the earlier release could not open a migrated database
-    separate.run(*agent.adopt_command)
-    assert f"--to opensearch:{TARGET}" in separate.run(*_RESTART, code=3)
-    printed = separate.run(*_CHECK, code=3)
-    assert (_NO_ROLLBACK in printed, "shardlift host agent" in printed) == (True, True)
-
-    earlier.run(*agent.adopt_command)
-    earlier.run(*_UPGRADE)
-    started = fetch_start_times(books)
-    agent.install(run_cli_command(fast_home, "host", "agent"))
-    assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, code=3)
-    assert fetch_start_times(books) == started
-
-    agent.install(earlier.run("host", "agent"))
-    assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, "--no-rehearse", code=1)
-    assert rack.run("h1", "systemctl show --value -p MainPID opensearch").strip() == "0"
-
-    rack.run(
-        "h1", f"sudo apt-get -qqy --allow-downgrades -o Dpkg::Options::=--force-confold install opensearch={VERSION}"
-    )
-    operator.run("task", "retry", "books", "--watch")
-    assert fetch_node_versions(books) == [VERSION]

@@ -8,7 +8,6 @@ from tests.support.real_hosts.earlier_releases import EarlierRelease
 
 RECORDINGS = Path(__file__).parents[2] / "data" / "compose"
 """The directory in which `tools/make_old_compose_project.py COMMIT` creates `COMMIT.tar.xz`."""
-COMMITS = ("46806acb", "d123409e", "3c2dd91d", "7dba942f")
 
 
 def upgrade_with_earlier_release(project: SampleProject, commit: str) -> None:

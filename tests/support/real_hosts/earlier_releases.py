@@ -17,7 +17,8 @@ from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.rack import PROJECT
 from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
-COMMITS = ("3e474f9c", "1f3a1b29", "46806acb", "d123409e", "3c2dd91d", "eb35e7c6", "7dba942f")
+COMMITS = ("7dba942f",)
+"""The releases that the tests with hosts and Compose projects run."""
 
 
 @cache

@@ -8,7 +8,8 @@ import pytest
 from shardlift.admission.checks.deprecation_logs import add_deprecation_logs
 from shardlift.admission.checks.path_check import check_hops
 from shardlift.admission.checks.reports import CheckReport
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
+from shardlift.errors import DriverError
+from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, EngineKind, Finding, ObservedHost, Readiness, Severity, TaskKind, Version
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog
 from shardlift.planning.reindex.forecast import RebuildInput
@@ -62,9 +63,9 @@ async def test_rule_passes_only_if_every_log_was_read():
     assert finding.evidence.startswith(NAMES[2])
 
 
-async def test_old_agents_are_reported_once(wording):
+async def test_same_failure_on_all_hosts_is_reported_once(wording):
     def refuse(node):
-        raise OutdatedAgentError(node.address, "read the deprecation log")
+        raise DriverError(f"{node.address}: sudo refuses a command", remedy=advise("see `shardlift host sudoers`"))
 
     (finding,), passed = await check(refuse)
     assert (finding.severity, passed, len(finding.commands)) == (Severity.WARN, False, 1)

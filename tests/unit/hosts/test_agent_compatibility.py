@@ -1,115 +1,85 @@
-"""Tests that an outdated host agent, which sudo rules prevent replacing, is used only for safe operations."""
+"""Tests that an installed host agent, which sudo rules prevent replacing, must have this release's protocol."""
+
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL, OutdatedAgentError
+from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL
 from shardlift.hosts.agent.systemd import HostAgent, build_agent_script
-from shardlift.hosts.protocol import CompletedCommand
+from shardlift.hosts.protocol import AgentMismatchError, CompletedCommand
+from shardlift.hosts.ssh.driver import SystemdMachineDriver
+from shardlift.images.catalog import ImageCatalog
+from shardlift.images.store import ImageStore
+from shardlift.messages.remedy import get_commands
+from tests.support.clusters.observations import CLUSTER, NEW
 
-KEY, UNIT = "task-1", "opensearch.service"
-# The output of the agent's `version` command in each release.
-RELEASES = {
-    "3e474f9c": "digest\tc34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b\n",
-    "1f3a1b29": "digest\t5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a\n",
-}
+UNIT = "opensearch.service"
+NODES = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
 
 
 class RestrictedHost:
+    """A host whose installed agent is from another build. `calls` has its verbs, apart from `version`."""
+
     name = "h1"
 
-    def __init__(self, version, response=""):
-        self.version = version
-        self.response = response
-        self.calls = []
+    def __init__(self, protocol: int | None) -> None:
+        self.protocol = protocol
+        self.calls: list[str] = []
 
     async def run(self, _argv, **_options):
-        return CompletedCommand(0, b"absent\ttar\n", "")
+        return CompletedCommand(0, b"", "")
 
     async def run_as_root(self, argv, **_options):
         if argv[0] != AGENT:
             raise DriverError("sudo on h1 refuses a command")
         if argv[1] == "version":
-            return CompletedCommand(0, self.version.encode(), "")
-        self.calls.append(argv[1:])
-        return CompletedCommand(0, self.response.encode(), "")
+            row = "" if self.protocol is None else f"protocol\t{self.protocol}\n"
+            return CompletedCommand(0, f"digest\tof another build\n{row}".encode(), "")
+        self.calls.append(argv[1])
+        return CompletedCommand(0, b"", "")
 
 
-@pytest.mark.parametrize("release", RELEASES)
-async def test_outdated_agent_can_start_nodes_but_not_wipe_data(release):
-    host = RestrictedHost(RELEASES[release])
-    agent = HostAgent(host)
-    await agent.start(UNIT)
-    await agent.discard_old_data(KEY, UNIT)
-    with pytest.raises(OutdatedAgentError) as refused:
-        await agent.move_data_aside(KEY, UNIT)
-    assert "shardlift host agent >shardlift-host && scp shardlift-host h1:" in refused.value.remedy
-    assert host.calls == [["start", UNIT]]
-    assert (await agent.inspect_host(UNIT)).cannot_empty
-    assert (await agent.inspect_host(UNIT)).missing_programs.names == ("tar",)
-    host.version = f"digest\tof another build\nprotocol\t{PROTOCOL}\n"
-    await agent.move_data_aside(KEY, UNIT)
-    assert host.calls[-1] == ["empty", KEY, UNIT]
-
-
-async def test_oldest_agent_rehearses_without_metadata():
-    host = RestrictedHost(RELEASES["3e474f9c"])
-    await HostAgent(host).rehearse_start(UNIT, "opensearch", "3.4.0", {})
-    assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
+@pytest.mark.parametrize("protocol", [None, PROTOCOL - 1, PROTOCOL + 1], ids=["none", "lower", "higher"])
+async def test_agent_with_another_protocol_is_refused(protocol: int | None, wording) -> None:
+    host = RestrictedHost(protocol)
+    with pytest.raises(AgentMismatchError) as refused:
+        await HostAgent(host).stop(UNIT)
+    assert refused.value.explanation == wording
+    assert get_commands(refused.value.remedy)[0].startswith("shardlift host agent >shardlift-host && scp ")
+    assert not host.calls
 
 
 @pytest.mark.parametrize(
-    ("protocol", "starts", "result"), [(8, "yes", "inconclusive"), (8, "no", "failed"), (PROTOCOL, "yes", "passed")]
+    "check",
+    [
+        pytest.param(lambda driver: driver.preview_upgrade(NODES, NEW), id="upgrade"),
+        pytest.param(lambda driver: driver.inspect_startup(NODES), id="restart"),
+        pytest.param(lambda driver: driver.inspect_new_host(NODES[0], "h4"), id="move"),
+        pytest.param(lambda driver: driver.verify_rollback_data(NODES[0], task_id="task-1"), id="rollback"),
+    ],
 )
-async def test_rehearsal_cannot_pass_if_the_agent_omits_unreadable_files(protocol, starts, result):
-    host = RestrictedHost(f"digest\tof another build\nprotocol\t{protocol}\n", f"starts\t{starts}\n")
-    assert (await HostAgent(host).rehearse_start(UNIT, "opensearch", "3.4.0", {})).result == result
+async def test_check_before_a_task_refuses_a_single_agent(check, tmp_path: Path) -> None:
+    """The host does not count as unreachable, which would be a warning, or as lost, which would allow a move."""
+
+    def get_agent(address: str) -> HostAgent:
+        return HostAgent(RestrictedHost(PROTOCOL - 1 if address == NODES[0].address else PROTOCOL))
+
+    units = {node.name: UNIT for node in NODES}
+    with pytest.raises(AgentMismatchError):
+        await check(SystemdMachineDriver(NODES, units, get_agent, ImageCatalog(tmp_path), ImageStore(tmp_path)))
 
 
-async def test_protocol_3_agent_can_move_data_and_back_up_config_but_not_verify_restore():
-    host = RestrictedHost("digest\tof 46806acb\nprotocol\t3\n")
+async def test_agent_of_any_build_is_accepted_once_it_has_the_same_protocol() -> None:
+    host = RestrictedHost(PROTOCOL - 1)
     agent = HostAgent(host)
-    await agent.require_safe_protocol("move a node safely")
-    await agent.move_data_aside(KEY, UNIT)
-    await agent.back_up_config(KEY, UNIT)
-    with pytest.raises(OutdatedAgentError):
-        await agent.require_restorable(UNIT, "2.19.4")
-    assert host.calls == [["empty", KEY, UNIT], ["backup", KEY, UNIT]]
+    with pytest.raises(AgentMismatchError):
+        await agent.start(UNIT)
+    host.protocol = PROTOCOL
+    await agent.start(UNIT)
+    assert host.calls == ["start"]
 
 
-async def test_protocol_5_agent_can_verify_restore():
-    host = RestrictedHost("digest\tof d123409e\nprotocol\t5\n")
-    await HostAgent(host).require_restorable(UNIT, "2.19.4")
-    assert [call[1:] for call in host.calls] == [["2.19.4", "restorable", UNIT]]
-
-
-async def test_protocol_7_agent_can_read_logs_and_build_dates_and_stage_trust_store():
-    host = RestrictedHost("digest\tof 3c2dd91d\nprotocol\t7\n")
-    agent = HostAgent(host)
-    await agent.read_variable(UNIT, "SEED_HOSTS")
-    await agent.read_deprecation_log(UNIT)
-    await agent.read_build_date("opensearch", "3.4.0")
-    await agent.stage_trust_store(UNIT)
-    assert [call[0] for call in host.calls] == ["variable", "deprecation-log", "staged-jar", "stage-trust-store"]
-
-
-async def test_protocol_8_agent_can_stage_default_configuration():
-    host = RestrictedHost("digest\tof eb35e7c6\nprotocol\t8\n")
-    await HostAgent(host).stage_default_config(UNIT, "log4j2.properties")
-    assert host.calls == [["stage-default", UNIT, "log4j2.properties"]]
-
-
-@pytest.mark.parametrize(("protocol", "is_reported"), [(8, True), (9, False)])
-async def test_agent_that_does_not_flush_is_reported(protocol, is_reported):
-    report = await HostAgent(RestrictedHost(f"protocol\t{protocol}\n")).inspect_host(UNIT)
-    assert bool(report.cannot_flush) is is_reported
-
-
-async def test_protocol_9_agent_can_stage_original_units():
-    host = RestrictedHost("digest\tof a later build\nprotocol\t9\n")
-    await HostAgent(host).stage_original_units(UNIT)
-    assert host.calls == [["stage-units", UNIT]]
-
-
-def test_agent_reports_current_protocol_version():
+def test_agent_reports_current_protocol_version() -> None:
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()

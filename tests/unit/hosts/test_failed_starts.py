@@ -1,8 +1,7 @@
-"""Tests for diagnosing a failed systemd unit start from the host's logs, with current and older agents.
+"""Tests for diagnosing a failed systemd unit start from the host's logs.
 
 The data is the agent's output on a Debian 12 host with systemd 252, running OpenSearch 2.19.4 and Elasticsearch 8.19.0.
-The failures were produced in sequence, so each journal and log also contains the earlier failures. `log` comes from the
-agent of 46806acb.
+The failures were produced in sequence, so each journal and log also contains the earlier failures.
 """
 
 import json
@@ -50,9 +49,6 @@ CAUSES = {
     "elasticsearch-bad-setting": "unknown setting [path.dta]",
     "elasticsearch-tls": "invalid configuration for xpack.security.transport.ssl",
     "elasticsearch-killed": "SIGKILL",  # the launcher's child
-}
-# An older agent fails without a valid ExecStart= and User=, and returns too little of the log files.
-ONLY_CURRENT_AGENT = {
     "opensearch-exec": "/opt/engine/bin/start: No such file or directory",
     "opensearch-user": "Failed to determine user credentials",
     "opensearch-no-console": "unknown setting [path.dta]",
@@ -70,8 +66,8 @@ class FailedStartHost:
 
     name = "h1"
 
-    def __init__(self, case: str, protocol: int) -> None:
-        self._outputs = {"version": f"digest\tother\nprotocol\t{protocol}\n", **load_recordings()[case]}
+    def __init__(self, case: str) -> None:
+        self._outputs = {"version": f"digest\tother\nprotocol\t{PROTOCOL}\n", **load_recordings()[case]}
 
     async def run_as_root(self, argv: Sequence[str], **_options: object) -> CompletedCommand:
         if argv[0] != AGENT:
@@ -79,18 +75,16 @@ class FailedStartHost:
         return CompletedCommand(0, self._outputs[argv[1]].encode(), "")
 
 
-@pytest.mark.parametrize(
-    ("case", "protocol"), [*((case, PROTOCOL) for case in CAUSES | ONLY_CURRENT_AGENT), *((case, 3) for case in CAUSES)]
-)
-async def test_reported_cause_comes_from_latest_start(case: str, protocol: int) -> None:
-    cause = await HostAgent(FailedStartHost(case, protocol)).explain_exit(f"{case.partition('-')[0]}.service")
-    assert (CAUSES | ONLY_CURRENT_AGENT)[case] in cause
+@pytest.mark.parametrize("case", CAUSES)
+async def test_reported_cause_comes_from_latest_start(case: str) -> None:
+    cause = await HostAgent(FailedStartHost(case)).explain_exit(f"{case.partition('-')[0]}.service")
+    assert CAUSES[case] in cause
     assert PASSWORD not in cause
 
 
 async def test_failed_start_log_does_not_contain_password() -> None:
     assert PASSWORD in load_recordings()["opensearch-yaml"]["log"]
-    log = await HostAgent(FailedStartHost("opensearch-yaml", PROTOCOL)).read_log_tail("opensearch.service", 40)
+    log = await HostAgent(FailedStartHost("opensearch-yaml")).read_log_tail("opensearch.service", 40)
     assert PASSWORD not in "\n".join(log)
 
 

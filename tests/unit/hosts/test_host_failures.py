@@ -23,12 +23,6 @@ async def test_full_disk_in_the_error_output_is_the_cause(error: str) -> None:
     assert "free up space" in failure.value.remedy
 
 
-async def test_empty_result_of_an_older_agent_is_a_failure() -> None:
-    job = await HostAgent(make_host_with_agent(installing="state\n")).poll_installation("task-1")
-    assert job.state is JobState.FAILED
-    assert "damaged" in job.failure
-
-
 async def test_cleanup_restores_the_backup_of_an_unfinished_node_first(tmp_path: Path) -> None:
     unfinished = Installation(JobState.FAILED, "", "", "", (), incomplete=True, unfinished=((UNIT, "2.19.4"),))
     agent, driver = make_remote_hosts(

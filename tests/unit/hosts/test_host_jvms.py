@@ -5,8 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.hosts.agent.node import AgentResponse
-from shardlift.hosts.agent.report_parser import parse_report
 from shardlift.hosts.configuration.edit_forecast import predict_java_version
 from shardlift.model import EngineKind, Image, Version
 from shardlift.model.host_jvms import HostJvm, HostJvms
@@ -44,10 +42,3 @@ async def test_inspection_shows_the_bundled_jvm_if_the_running_version_ignores_j
     _, hosts = make_remote_hosts(tmp_path, inspect_host=[replace(HOST, java=_JAVA_11.path, jvms=jvms)])
     node = replace(CLUSTER.nodes[0], image_id="elasticsearch:8.19.0")
     assert (await hosts.inspect_hosts([node]))[node.name].java == _BUNDLED.path
-
-
-@pytest.mark.parametrize(("row", "java"), [("java_variable\tJAVA_HOME\n", 21), ("", 17)])
-def test_single_jvm_of_an_older_agent_is_assumed_unless_the_target_ignores_it(row: str, java: int) -> None:
-    output = f"home\t/usr/share/elasticsearch\njava\t{_JAVA_17.path}\t{_JAVA_17.version}\n{row}"
-    report = parse_report(AgentResponse(output.encode()), "elasticsearch.service")
-    assert predict_java_version(report, _make_image("elasticsearch:8.19.0")) == java

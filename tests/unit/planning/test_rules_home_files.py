@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
-from shardlift.messages.remedy import get_commands
+from shardlift.errors import DriverError
 from shardlift.model import Finding, Severity
 from shardlift.model.finding import Timing
 from shardlift.model.home_files import TRUST_STORE, HomeChanges, HomeFile, TrustStoreState
@@ -14,6 +13,7 @@ from shardlift.planning.rules.home_files import engine_files_unchanged
 from shardlift.planning.rules.registry import check_hosts
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
+from tests.support.fake_hosts.scripted_host import ScriptedAgentHost
 
 STORE = HomeChanges((HomeFile(TRUST_STORE, "changed"),), trust_store=TrustStoreState.CHANGED, has_original=True)
 CASES = {
@@ -23,7 +23,6 @@ CASES = {
     "keytool failed": replace(STORE, trust_store=TrustStoreState.UNKNOWN),
     "history": HomeChanges((HomeFile("lib/a.jar", "deleted"), HomeFile("plugins/ik/a.dic", "plugin", copied=False))),
     "replaced JAR": HomeChanges((HomeFile("lib/log4j-2.1.jar", "deleted"), HomeFile("lib/log4j-2.17.jar", "added"))),
-    "older agent": HomeChanges(is_partial=True),
     "over the limit": HomeChanges((HomeFile("lib/a.jar", "added"), HomeFile("lib/b.jar", "changed", copied=False)), 3),
 }
 
@@ -60,13 +59,15 @@ def test_edited_logging_file_is_reported_if_it_cannot_be_merged(count: int, *, h
     assert ["log4j2.properties" in reason for reason in reasons] == [True] * count
 
 
-async def test_outdated_agents_are_reported_once_as_unchecked(tmp_path: Path) -> None:
-    errors = [OutdatedAgentError(name, "find files") for name in NAMES]
-    _, hosts = make_remote_hosts(tmp_path, inspect_host=[HOST], find_home_changes=errors)
+async def test_same_failure_on_all_hosts_is_reported_once_as_unchecked(tmp_path: Path) -> None:
+    error = DriverError("h1: dpkg failed", remedy="repair the package database")
+    agent, hosts = make_remote_hosts(tmp_path, inspect_host=[HOST], find_home_changes=[error])
+    agent.host = ScriptedAgentHost()
     reports = await hosts.inspect_hosts([replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes])
     (changes,) = {report.home_changes for report in reports.values()}
     (finding,) = find_warnings(changes)
-    assert (finding.severity, get_commands(finding.remedy)[0]) == (Severity.WARN, "shardlift host sudoers")
+    assert finding.severity is Severity.WARN
+    assert finding.evidence == "dpkg failed"
 
 
 @pytest.mark.parametrize("copied", [True, False])

@@ -36,7 +36,7 @@ def test_older_installed_version_blocks_without_suggesting_upgrade() -> None:
 @pytest.mark.parametrize(
     ("engine_version", "severities"),
     [(str(OLD.version), []), (str(NEW.version), [Severity.BLOCK]), ("", [Severity.WARN])],
-    ids=["same", "other", "old agent"],
+    ids=["same", "other", "unknown"],
 )
 def test_third_party_package_is_compared_by_engine_version(engine_version: str, severities: list[Severity]) -> None:
     findings = check_restart(InstalledPackage("deb", "wazuh-indexer", "4.14.0-1", "installed", engine_version))

@@ -184,11 +184,3 @@ async def test_upgrade_check_ignores_expired_certificates_that_lie_around(tmp_pa
     )
     reports = await hosts.inspect_hosts([replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes])
     assert {report.certificates for report in reports.values()} == {(used,)}
-
-
-@pytest.mark.parametrize(("kind", "severities"), [(TaskKind.UPGRADING, [WARN]), (TaskKind.REBOOTING, [])])
-def test_agent_that_does_not_flush_warns_before_an_installation(kind: TaskKind, severities: list[Severity]) -> None:
-    findings = get_startup_findings(
-        {"cannot_flush": ("the host agent is too old", "update it")}, kind, strategy=Strategy.IN_PLACE
-    )
-    assert [finding.severity for finding in findings if "power cut" in finding.reason] == severities

@@ -23,8 +23,8 @@ def format_unit_rows(edited: str, original: str = ORIGINAL, drop_ins: str = "") 
     return f"outside_file\t{PATH}\tchanged\trestorable\nunit_texts\t{PATH}\t{texts}\n"
 
 
-def find_warnings(rows: str, host: HostReport = OFFERING, protocol: int = 9) -> list[Finding]:
-    response = AgentResponse(f"protocol\t{protocol}\ntotal\t0\ntrust_store\tunchanged\n{rows}".encode())
+def find_warnings(rows: str, host: HostReport = OFFERING) -> list[Finding]:
+    response = AgentResponse(f"total\t0\ntrust_store\tunchanged\n{rows}".encode())
     hosts = dict.fromkeys(NAMES, replace(host, home_changes=parse_home_changes(response)))
     return list(engine_files_unchanged(make_rule_input(hosts=hosts)))
 
@@ -58,8 +58,3 @@ def test_password_and_control_character_are_not_printed(value: str) -> None:
     (finding,) = find_warnings(format_unit_rows(f"{EDITED}Environment={value}\n"))
     assert "horse" not in str(finding.as_dict())
     assert "Environment" in finding.remedy
-
-
-@pytest.mark.parametrize(("kind", "count"), [("deb", 1), ("archive", 0)])
-def test_older_agent_gets_warning_only_for_package(kind: str, count: int) -> None:
-    assert len(find_warnings("", replace(HOST, installed=replace(HOST.installed, kind=kind)), protocol=8)) == count

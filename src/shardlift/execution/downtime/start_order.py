@@ -11,7 +11,7 @@ from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.node_start import start_node_engine
 from shardlift.hosts.concurrency import map_concurrently
-from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.protocol import AgentMismatchError, HostUnreachableError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Node
@@ -82,7 +82,7 @@ class StartOrder:
         settings = ctx.settings.model_copy(update={"boot_timeout_s": 2 * ctx.settings.boot_timeout_s})
         try:
             return await start_node_engine(replace(ctx, settings=settings))
-        except HostUnreachableError:
+        except HostUnreachableError, AgentMismatchError:
             raise
         except (StepFailedError, DriverError) as error:
             self._failed.add(ctx.node.name)

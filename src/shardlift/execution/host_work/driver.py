@@ -175,7 +175,7 @@ class DriverOperations:
         )
 
     async def finish(self, ctx: StepContext) -> None:
-        await confirm_data_paths(ctx)  # an outdated agent may have moved foreign files aside, and cannot return them
+        await confirm_data_paths(ctx)  # data that an earlier build set aside can contain foreign files
         await ctx.driver.discard_old_data(ctx.node, task_id=ctx.task_id)
         ctx.check_lease()
         await ctx.driver.finish_installation(task_id=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)

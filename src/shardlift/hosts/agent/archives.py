@@ -22,10 +22,7 @@ class SandboxSettings:
 
 
 def pack_rehearsal_files(files: Mapping[str, bytes], settings: SandboxSettings | None) -> bytes:
-    """Build the tar archive of input files for a rehearsal.
-
-    The settings are stored as extra files, which older host agents ignore.
-    """
+    """Build the tar archive of input files for a rehearsal. The settings are stored as extra files."""
     if settings is None:
         return build_tar_archive(files)
     extras = {_OVERRIDES_FILE: "".join(f"{name}={value}\n" for name, value in settings.overrides.items()).encode()}

@@ -3,11 +3,9 @@
 import asyncio
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.deprecation_log import read_unit_deprecations
 from shardlift.hosts.agent.node import NodeAgent, UnitState, get_loop_time
 from shardlift.hosts.configuration.change import ConfigChange
@@ -95,10 +93,8 @@ class AgentDriver(Driver):
         for name in self.list_settings_files(node):
             if (content := await self.read_config_file(node, name)) is not None:
                 await asyncio.to_thread(SettingsFile, content, name)
-        if running := await self.find_replaced_version(node):
-            with suppress(OutdatedAgentError):  # the check has reported that this node cannot be reverted
-                return await self.get_agent(node).back_up_config(task_id, self.get_unit(node), running)
-        return await self.get_agent(node).back_up_config(task_id, self.get_unit(node))
+        running = await self.find_replaced_version(node)
+        return await self.get_agent(node).back_up_config(task_id, self.get_unit(node), running)
 
     async def find_replaced_version(self, node: Node) -> str:  # noqa: ARG002
         """Return the version that the node ran before the task, if a different version is now installed.

@@ -1,7 +1,7 @@
 """Recognition of a full disk in a host's error output.
 
 The agent names a disk that is still full when it fails (`shell/durability.sh`). This module covers the other cases: the
-failed write has freed its space again, the shell has exited without a message, or the agent is older than protocol 9.
+failed write has freed its space again, or the shell has exited without a message.
 """
 
 from collections.abc import Iterable

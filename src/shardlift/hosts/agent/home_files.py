@@ -11,8 +11,6 @@ from shardlift.messages.quoting import to_printable
 from shardlift.model.home_files import EditedUnit, HomeChanges, HomeFile, TrustStoreState
 from shardlift.model.unit_edits import UnitSetting, find_unit_edits, is_in_drop_ins
 
-_OUTSIDE_FILES_PROTOCOL = 9
-
 
 def parse_home_changes(response: AgentResponse) -> HomeChanges:
     files = _parse_files(response, "file")
@@ -21,10 +19,8 @@ def parse_home_changes(response: AgentResponse) -> HomeChanges:
         omitted=int(response.get_value("total")) - len(files),
         trust_store=TrustStoreState(response.get_value("trust_store")),
         has_original={"yes": True, "no": False}.get(response.get_value("original")),
-        is_partial=not response.get_value("protocol"),  # reported from protocol 8 on
         outside_files=_parse_files(response, "outside_file"),
         edited_units=tuple(_parse_unit_texts(*row) for row in response.get_rows("unit_texts")),
-        is_home_only=int(response.get_value("protocol") or 0) < _OUTSIDE_FILES_PROTOCOL,
     )
 
 

@@ -1,7 +1,6 @@
 """Diagnosis of a failed start from the records that `shell/last_start.sh` collects. Performs no I/O."""
 
 import json
-import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -14,7 +13,6 @@ from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
 from shardlift.messages.destructive_advice import add_warnings
 
-TAIL_LINES = 200  # how many log and journal lines to request from an older agent
 _SETUP_STATUSES = range(200, 246)  # systemd could not set up the process, such as 203/EXEC or 217/USER
 _ENGINE_RESULTS = frozenset({"", "success", "exit-code", "signal", "core-dump", "oom-kill", "start-limit-hit"})
 _UNIT_PREFIX = re.compile(r"^[\w@.-]{1,250}\.service: ")
@@ -100,33 +98,6 @@ def explain_sandbox_failure(response: AgentResponse) -> str:
     console = _read_lines(response, "console")
     cause = explain_exit(ProcessExit(int(status) if status.isdecimal() else None), console) if console else ""
     return cause or add_warnings(mask_passwords(response.get_value("cause")))
-
-
-def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
-    """Return the cause of a failed start from an older agent's output: the engine log tail, then the journal tail.
-
-    The output has no separator or structured fields, so systemd's messages are recognized by their prefixes.
-    """
-    failures = [index for index, line in enumerate(log) if line.startswith(f"{unit}: Failed with result")]
-    if failures and any(line.startswith(f"{unit}: Scheduled restart") for line in log[failures[-1] :]):
-        log, result = log[: failures[-1] + 1], ""  # Restart= has started the next attempt
-    starts = [index for index, line in enumerate(log) if line.startswith(("Starting ", "Started "))]
-    if result == "success" and failures and failures[-1] > max(starts, default=0):  # this start ran no process
-        return _format_systemd_error(log[-1:])
-    first = max((*starts, *(failures[-2:-1] if result == "resources" else ())), default=-1) + 1
-    earlier = log[:first]
-    journal = log[first:]
-    prefixes = (f"{unit}: ", "Failed to start ", "Stopping ", "Stopped ")
-    systemd = [line for line in journal if line.startswith(prefixes)]
-    exit_info = ProcessExit(out_of_memory=result == "oom-kill")
-    for match in filter(None, map(_JOURNAL_EXIT.search, systemd)):
-        exit_info = _build_process_exit(match[1], match[2], out_of_memory=exit_info.out_of_memory)
-    if systemd and (result not in _ENGINE_RESULTS or exit_info.status in _SETUP_STATUSES):
-        return _format_systemd_error([line for line in systemd if line.startswith(unit)] or systemd)
-    before_exit = list(takewhile(lambda line: not _JOURNAL_EXIT.search(line), journal))
-    console = [line for line in before_exit or journal if not line.startswith(prefixes)]
-    engine_log = takewhile(lambda line: not line.startswith((*prefixes, "Starting ", "Started ")), earlier[:TAIL_LINES])
-    return explain_exit(exit_info, console, select_recent_lines(list(engine_log), math.inf))
 
 
 def _parse_journal(response: AgentResponse) -> list[JournalEntry]:

@@ -1,4 +1,4 @@
-"""Detection of missing programs on a host. Bypasses the host agent, which may be outdated or unable to run."""
+"""Detection of missing programs on a host. Bypasses the host agent, which may be unable to run without them."""
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse, NodeAgent, require_success

@@ -16,7 +16,7 @@ _SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 
 
 def parse_report(response: AgentResponse, unit: str) -> HostReport:
     load, enabled = response.get_row("unit_file", 2)
-    java, java_version = response.get_row("java", 2)
+    _, java, java_version = response.get_row("jvm", 3)  # the first has precedence
     named_by, secret, state, certain = response.get_row("password", 4)
     problem = response.get_value("source")
     ahead_s = (parse_decimal(response.get_value("clock")) or time.time()) - time.time()
@@ -53,15 +53,8 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
 
 
 def _parse_jvms(response: AgentResponse) -> HostJvms:
-    """Return the host's JVMs. An older agent reports only one, and the oldest do not say which variable selects it."""
-    if jvms := {source: HostJvm(path, version) for source, path, version in response.get_rows("jvm")}:
-        return HostJvms(jvms.get("engine_variable"), jvms.get("java_home"), jvms.get("bundled"))
-    jvm = HostJvm(*response.get_row("java", 2))
-    if not jvm.path:
-        return HostJvms()
-    if jvm.path.startswith(f"{response.get_value('home')}/jdk/"):
-        return HostJvms(bundled=jvm)
-    return HostJvms(None if response.get_value("java_variable") == "JAVA_HOME" else jvm, jvm)
+    jvms = {source: HostJvm(path, version) for source, path, version in response.get_rows("jvm")}
+    return HostJvms(jvms.get("engine_variable"), jvms.get("java_home"), jvms.get("bundled"))
 
 
 def parse_installed_package(response: AgentResponse) -> InstalledPackage:

@@ -1,7 +1,6 @@
 """The host agent client for nodes managed by systemd. `shell/head.sh` documents the agent's verbs."""
 
 import hashlib
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
@@ -10,19 +9,10 @@ from functools import cache
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.archives import SandboxSettings, pack_rehearsal_files
-from shardlift.hosts.agent.compatibility import (
-    AGENT,
-    DURABLE_PROTOCOL,
-    OPTIONAL_VERBS,
-    PROTOCOL,
-    REQUIREMENTS,
-    SAFE_PROTOCOL,
-    OutdatedAgentError,
-    read_protocol_version,
-)
+from shardlift.hosts.agent.compatibility import AGENT, require_same_protocol
 from shardlift.hosts.agent.full_disk import name_full_disk
 from shardlift.hosts.agent.home_files import describe_carried_files, parse_home_changes
-from shardlift.hosts.agent.last_start import TAIL_LINES, explain_log_tail, explain_sandbox_failure, explain_unit_failure
+from shardlift.hosts.agent.last_start import explain_sandbox_failure, explain_unit_failure
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import (
     CAUSE_PREFIX,
@@ -52,10 +42,6 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
     repair spare_records deleted_files outside_files trust_store sandbox_files jvms deprecation_log main"""
-_HOST_NAMES_PROTOCOL = 8
-_UNREADABLE_FILES_PROTOCOL = 9
-_OMITS_UNREADABLE_FILES = "the installed host agent is too old to rehearse with files that the engine cannot read"
-_NAME_ERROR = re.compile(r"UnknownHostException|Failed to resolve (?:publish )?(?:host|address)|name resolution")
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
 
@@ -124,7 +110,6 @@ class _SelectedAgent:
     """The agent selected for a host. `command` is empty until one has been selected."""
 
     command: tuple[str, ...] = ()
-    protocol: int = PROTOCOL
 
 
 def build_agent_script() -> bytes:
@@ -165,7 +150,7 @@ class HostAgent(MoveAgent):
             await self.require_programs(Purpose.BASIC)
             raise
         missing = await find_missing_programs(self, report.installed.kind)
-        return self._add_agent_limitations(replace(report, missing_programs=missing))
+        return replace(report, missing_programs=missing)
 
     async def require_programs(self, purposes: Purpose, kind: str = "") -> None:
         """Raise MissingProgramsError if the host lacks any required program.
@@ -175,25 +160,6 @@ class HostAgent(MoveAgent):
         missing = await find_missing_programs(self, kind)
         if missing.select(purposes):
             raise MissingProgramsError(self.host.name, missing, purposes)
-
-    def _add_agent_limitations(self, report: HostReport) -> HostReport:
-        if self._selected.protocol < DURABLE_PROTOCOL:
-            error = OutdatedAgentError(self.host.name, "flush its backups and installations to disk")
-            report = replace(report, cannot_flush=(error.message, str(error.remedy)))
-        protocol, purpose = REQUIREMENTS["empty"]
-        if self._selected.protocol >= protocol:
-            return report
-        error = OutdatedAgentError(self.host.name, purpose)
-        return replace(report, cannot_empty=(error.message, str(error.remedy)))
-
-    async def require_safe_protocol(self, purpose: str) -> None:
-        """Raise OutdatedAgentError unless the agent supports `SAFE_PROTOCOL`.
-
-        `purpose` completes the message "too old to ...".
-        """
-        await self._call("version")
-        if self._selected.protocol < SAFE_PROTOCOL:
-            raise OutdatedAgentError(self.host.name, purpose)
 
     async def fetch_installed_package(self, unit: str) -> InstalledPackage:
         return parse_installed_package(AgentResponse(await self._call("installed", unit)))
@@ -222,7 +188,7 @@ class HostAgent(MoveAgent):
         await self._call(*make_running_version_args(running), "restorable", unit)
 
     async def read_variable(self, unit: str, name: str) -> str:
-        """Return a variable of the unit's environment. The result is empty if it is unset, or the agent is too old."""
+        """Return a variable of the unit's environment, or an empty string if it is unset."""
         return AgentResponse(await self._call("variable", unit, name)).get_value("value")
 
     async def list_data_dirs(self, unit: str) -> tuple[str, ...]:
@@ -264,7 +230,7 @@ class HostAgent(MoveAgent):
 
         `files`: the files to use in place of the node's own.
         `metadata`: whether to start with a fresh copy of the node's metadata instead of empty data directories.
-        `settings`: without them, or if it is too old to read them, the host agent applies its own cache size limits.
+        `settings`: without them, the host agent applies its own cache size limits.
         """
         args = ("rehearse", unit, package, version, "yes" if metadata else "no")
         return await self._run_rehearsal(args, files, settings)
@@ -281,13 +247,9 @@ class HostAgent(MoveAgent):
         response = AgentResponse(
             await self._call(*args, stdin=pack_rehearsal_files(files, settings), timeout_s=_REHEARSAL_TIMEOUT_S)
         )
-        starts = {"yes": True, "no": False}.get(response.get_value("starts"))
-        cause = explain_sandbox_failure(response)
-        if starts is False and self._selected.protocol < _HOST_NAMES_PROTOCOL and _NAME_ERROR.search(cause):
-            starts, cause = None, f"the host agent is too old to resolve host names for the sandbox: {cause}"
         rehearsal = Rehearsal(
-            starts=starts,
-            cause=cause,
+            starts={"yes": True, "no": False}.get(response.get_value("starts")),
+            cause=explain_sandbox_failure(response),
             is_cached=response.get_value("earlier") == "yes",
             served_certificates=tuple((address, certificate) for address, certificate in response.get_rows("served")),
             has_metadata=response.get_value("metadata") == "copied",
@@ -296,8 +258,6 @@ class HostAgent(MoveAgent):
             start_s=parse_decimal(response.get_value("seconds")),
             start_limit_s=parse_time_span(response.get_value("start_limit")),
         )
-        if starts and self._selected.protocol < _UNREADABLE_FILES_PROTOCOL:
-            return rehearsal.with_missing_files(_OMITS_UNREADABLE_FILES)
         return rehearsal.with_missing_files(response.get_value("incomplete"))
 
     async def run_sandbox_verb(self, *arguments: str, stdin: bytes, timeout_s: float) -> bytes:
@@ -309,7 +269,7 @@ class HostAgent(MoveAgent):
         return frozenset(AgentResponse(await self._call("staged", package, version)).get_values("staged"))
 
     async def read_build_date(self, package: str, version: str) -> date | None:
-        """Return the build date of a staged release. None if it is not staged, or if the host agent is too old."""
+        """Return the build date of a staged release, or None if it is not staged."""
         return parse_jar_build_date(await self._call("staged-jar", package, version))
 
     async def start(self, unit: str) -> None:
@@ -317,15 +277,8 @@ class HostAgent(MoveAgent):
         await self._call("start", unit)
 
     async def explain_exit(self, unit: str) -> str:
-        """Return the cause of the last failed start, or an empty string if it is unknown.
-
-        If the host agent is too old to support `last-start`, the cause is derived from the end of the log.
-        """
-        if records := await self._call("last-start", unit):
-            return explain_unit_failure(AgentResponse(records))
-        return explain_log_tail(
-            unit, (await self.fetch_process(unit)).result, await self.read_log_tail(unit, TAIL_LINES)
-        )
+        """Return the cause of the last failed start, or an empty string if it is unknown."""
+        return explain_unit_failure(AgentResponse(await self._call("last-start", unit)))
 
     async def write_note(self, task_id: str, unit: str, lines: Sequence[str]) -> None:
         """Add comment lines to the systemd drop-in file that keeps the engine stopped.
@@ -370,9 +323,6 @@ class HostAgent(MoveAgent):
         state, version = response.get_row("state", 2)
         output = response.get_values("output")
         failure, remedy = response.get_value("failure"), response.get_value("remedy")
-        if state not in tuple(JobState):  # an agent before protocol 9 prints a damaged record as it is
-            state = JobState.FAILED
-            failure = failure or "the record of its result is damaged, probably by a full disk or a power cut"
         if state == JobState.FAILED:
             failure, remedy = name_full_disk(append_tool_error(failure or state, output), remedy, output)
         return Installation(
@@ -391,10 +341,7 @@ class HostAgent(MoveAgent):
         return InstallationOutcome(response.get_values("proposed"), tuple(describe_carried_files(response)))
 
     async def start_revert(self, task_id: str, unit: str) -> bool:
-        """Start reverting the node. Return False if the old version was already restored and failed to start.
-
-        An agent older than protocol 3 restores the settings at this point instead of during the installation.
-        """
+        """Start reverting the node. Return False if the old version was already restored and failed to start."""
         return not AgentResponse(await self._call("revert", task_id, unit)).get_rows("refused")
 
     async def require_revertible(self, task_id: str, unit: str) -> None:
@@ -415,44 +362,24 @@ class HostAgent(MoveAgent):
         This is necessary because a reboot removes an uploaded agent.
         """
         selected = self._selected
-        known = bool(self._selected.command)
+        known = bool(selected.command)
         if not known:
-            selected.command, selected.protocol = await self._select_agent()
-        result = await self._run_with_selected_agent(words, stdin, timeout_s)
+            selected.command = await self._select_agent()
+        result = await self.host.run_as_root([*selected.command, *words], stdin=stdin, timeout_s=timeout_s)
         if result.code and known and not _is_agent_error(result):
-            selected.command, selected.protocol = await self._select_agent()
-            result = await self._run_with_selected_agent(words, stdin, timeout_s)
+            selected.command = await self._select_agent()
+            result = await self.host.run_as_root([*selected.command, *words], stdin=stdin, timeout_s=timeout_s)
         return result
 
-    async def _run_with_selected_agent(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
-        """Run a subcommand with the selected host agent.
+    async def _select_agent(self) -> tuple[str, ...]:
+        """Return the command of the agent to use.
 
-        If the agent is too old, the arguments are adapted where possible. Otherwise, an optional subcommand is skipped,
-        and a required one raises OutdatedAgentError.
-        """
-        selected = self._selected
-        command = self._selected.command
-        verb = args[0]
-        required, purpose = REQUIREMENTS.get(verb, (1, ""))
-        if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
-            version = await self.host.run_as_root([*command, "version"], timeout_s=30)
-            selected.protocol = read_protocol_version(AgentResponse(version.stdout)) or selected.protocol
-        if selected.protocol < required:
-            if verb in OPTIONAL_VERBS:
-                return CompletedCommand(0, b"", "")
-            raise OutdatedAgentError(self.host.name, purpose)
-        if (verb, selected.protocol) == ("rehearse", 1):  # it cannot copy metadata
-            args = args[:-1]
-        return await self.host.run_as_root([*command, *args], stdin=stdin, timeout_s=timeout_s)
-
-    async def _select_agent(self) -> tuple[tuple[str, ...], int]:
-        """Return the command and protocol version of the agent to use.
-
-        Prefers this release's agent, uploading it if necessary, and falls back to the installed one.
+        Prefers this release's agent, uploading it if necessary, and falls back to the installed one. Raises
+        AgentMismatchError if that has another protocol.
         """
         probe = await self.host.run_as_root([AGENT, "version"], timeout_s=30)
         if probe.code == 0 and AgentResponse(probe.stdout).get_value("digest") == compute_agent_digest():
-            return (AGENT,), PROTOCOL
+            return (AGENT,)
         uploaded = f"/run/shardlift-host/agent-{compute_agent_digest()[:16]}"
         try:
             upload = await self.host.run_as_root(
@@ -467,16 +394,15 @@ class HostAgent(MoveAgent):
                 raise
         else:
             if upload.code == 0:
-                return ("sh", uploaded), PROTOCOL
+                return ("sh", uploaded)
             if probe.code:
                 raise DriverError(
                     f"{self.host.name}: the host agent is missing, "
                     f"and Shardlift cannot upload it: {upload.stderr[-300:]}",
                     remedy=advise("ask an administrator to run the commands that `shardlift host sudoers` prints"),
                 )
-        if protocol := read_protocol_version(AgentResponse(probe.stdout)):
-            return (AGENT,), protocol
-        raise OutdatedAgentError(self.host.name, "work with this version of Shardlift")
+        require_same_protocol(self.host.name, AgentResponse(probe.stdout))
+        return (AGENT,)
 
 
 def _is_agent_error(result: CompletedCommand) -> bool:

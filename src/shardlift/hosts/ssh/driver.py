@@ -12,7 +12,7 @@ from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.configuration.change import ConfigChange, decode_config
 from shardlift.hosts.configuration.moved_settings import rewrite_for_move, update_forced_zones
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
-from shardlift.hosts.protocol import HostUnreachableError, MachineDriver, MovePreview
+from shardlift.hosts.protocol import AgentMismatchError, HostUnreachableError, MachineDriver, MovePreview
 from shardlift.hosts.relocation.node_move import (
     Files,
     NodeMove,
@@ -73,8 +73,6 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         report = await self.get_host_agent(host).inspect_spare_host(
             source_node.address, data_dir
         )  # no retries: the operator is waiting
-        for address in (host, source_node.address):
-            await self.get_host_agent(address).require_safe_protocol("move a node safely")
         if problem := _find_host_problem(report, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if report.address != host:  # from now on, Shardlift connects there by the address
@@ -92,6 +90,8 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         for candidate in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
             try:
                 await self.get_host_agent(candidate.address).fetch_installed_package(self.get_unit(candidate))
+            except AgentMismatchError:
+                raise
             except DriverError as error:
                 problem = problem or error
             else:

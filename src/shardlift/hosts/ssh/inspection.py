@@ -8,13 +8,10 @@ from functools import partial
 
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import track_activity
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.configuration.certificates import list_transport_certificates, list_used_certificates
-from shardlift.hosts.protocol import (
-    HostUnreachableError,
-)
+from shardlift.hosts.protocol import AgentMismatchError, HostUnreachableError
 from shardlift.hosts.ssh.config_changes import UnitConfigPlanner
 from shardlift.hosts.ssh.original_release import OriginalReleases
 from shardlift.hosts.ssh.rehearsal import run_restart_rehearsal, run_upgrade_rehearsal
@@ -154,11 +151,10 @@ class UnitInspector:
                     return await self._classify_certificates(node, report)
             except MissingProgramsError as error:
                 return HostReport(unreachable_reason=error.message, missing_programs=error.missing)
+            except AgentMismatchError:  # an unreachable host only gets a warning
+                raise
             except DriverError as error:
-                return HostReport(
-                    unreachable_reason=error.explanation,
-                    cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
-                )
+                return HostReport(unreachable_reason=error.explanation)
 
         return {
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)

@@ -13,7 +13,6 @@ from functools import lru_cache
 from pathlib import Path, PurePosixPath
 
 from shardlift.errors import DriverError, NotFoundError
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
@@ -45,11 +44,6 @@ class OriginalReleases:
             return await self._compare(agent, report)
         except HostUnreachableError:
             raise
-        except OutdatedAgentError:
-            return HomeChanges(
-                unchecked="the installed host agent is too old to find and keep changed files",
-                remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
-            )
         except DriverError as error:
             cause = error.message.removeprefix(f"{agent.host.name}: ")  # so that hosts can share a warning
             return HomeChanges(unchecked=cause, remedy=error.remedy or "fix that, and check again")

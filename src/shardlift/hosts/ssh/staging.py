@@ -1,13 +1,11 @@
 """Downloads and uploads that a host needs before its node stops."""
 
 import asyncio
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import track_activity
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.systemd import PART_BYTES
 from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
 from shardlift.hosts.configuration.log4j import LOG4J_FILE
@@ -17,7 +15,7 @@ from shardlift.hosts.protocol import (
 from shardlift.hosts.ssh.config_changes import UnitConfigPlanner
 from shardlift.hosts.ssh.original_release import OriginalReleases
 from shardlift.hosts.ssh.unit_access import UnitAccess
-from shardlift.images.archive import compute_file_sha256, is_gzip
+from shardlift.images.archive import compute_file_sha256
 from shardlift.images.store import ImageStore
 from shardlift.model import Image, InstalledPackage, Node
 
@@ -51,9 +49,7 @@ class ReleaseStager:
             files = {name: self._images.extras.find(image.reference, name) for name in names}
             if not staged & RELEASE_FILES:
                 if kind == "archive":
-                    files["tar"] = archive = await asyncio.to_thread(self._images.pull_tar_archive, image)
-                    if await asyncio.to_thread(is_gzip, archive):
-                        await self._driver.get_agent(node).require_safe_protocol("unpack a compressed archive")
+                    files["tar"] = await asyncio.to_thread(self._images.pull_tar_archive, image)
                 else:
                     await self.stage_package(node, kind, package, version)
             for name, path in files.items():
@@ -73,9 +69,8 @@ class ReleaseStager:
         if installed.kind == "archive":
             await self._originals.stage_archive(agent, installed)
             return
-        with suppress(OutdatedAgentError):  # the check reports the files as unchecked
-            if await agent.stage_trust_store(unit) and await self._stage_installed_package(node, installed):
-                await agent.stage_trust_store(unit)
+        if await agent.stage_trust_store(unit) and await self._stage_installed_package(node, installed):
+            await agent.stage_trust_store(unit)
         if (
             LOG4J_FILE in self._config_planner.list_mergeable_files(node, image, installed.kind)
             and await agent.stage_default_config(unit, LOG4J_FILE)

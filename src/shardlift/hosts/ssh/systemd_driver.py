@@ -12,7 +12,6 @@ from functools import partial
 
 from shardlift.errors import DriverError, NotFoundError, ShardliftError
 from shardlift.hosts.activity import track_activity
-from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.driver import POLL_INTERVAL_S, summarize_changes
 from shardlift.hosts.agent.node import AgentResponse, UnitState, get_loop_time
 from shardlift.hosts.agent.rollback_driver import AgentRollbackDriver, make_rollback_key
@@ -427,8 +426,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         await map_concurrently(self._hosts.values(), lambda node: self._clean_up_host(node, task_id))
         for address in {*hosts} - {*self._hosts}:
             # The host may be gone for good. No engine starts there until it has been cleaned up.
-            with suppress(HostUnreachableError, OutdatedAgentError):
-                await self.get_host_agent(address).require_safe_protocol("clean up a spare host safely")
+            with suppress(HostUnreachableError):
                 await self.get_host_agent(address).clean_up(task_id)
 
     async def _clean_up_host(self, node: Node, task_id: str) -> None:

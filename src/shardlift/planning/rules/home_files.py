@@ -63,7 +63,7 @@ def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterato
         if files and host.installed.kind != "archive":
             yield _report_files(host, replace(changes, files=files, omitted=0))
         return
-    yield from _check_logging_file(host, changes, image)
+    yield from _check_logging_file(host, image)
     if changes.unchecked:
         yield warns(
             reason="the engine's files are unchecked, so the upgrade may drop your changes, such as a private CA",
@@ -71,12 +71,6 @@ def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterato
             remedy=advise("{}; or, if you have added certificates, {}", changes.remedy, _advise_manual_import(host)),
         )
         return
-    if changes.is_partial:
-        yield warns(
-            reason="the upgrade keeps no copy of your files in plugins, and a recovery restores files that you deleted",
-            evidence="the installed host agent is too old to find them, and to rehearse with files that you added",
-            remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
-        )
     if changes.files:
         yield _report_files(host, changes)
     yield from check_outside_files(host, changes)
@@ -108,19 +102,19 @@ def _check_harmful_changes(host: HostReport, changes: HomeChanges) -> Iterator[F
         )
 
 
-def _check_logging_file(host: HostReport, changes: HomeChanges, image: Image) -> Iterator[Finding]:
+def _check_logging_file(host: HostReport, image: Image) -> Iterator[Finding]:
     """Warn if the new major version's defaults cannot be merged into an edited log4j2.properties."""
     installed, file = host.installed, f"{host.config}/log4j2.properties"
     if file not in host.edited or installed.version.partition(".")[0] == str(image.version.major):
         return
     has_original = installed.version in host.offered or (installed.version, installed.kind) in host.uploadable_files
-    if not has_original or changes.is_partial or changes.unchecked:
+    if not has_original:
         yield warns(
             reason="your edited log4j2.properties will keep the old major version's content",
-            evidence=f"merging it needs the package {installed.package} {installed.version} and a current host agent",
+            evidence=f"merging it needs the package {installed.package} {installed.version}",
             remedy=advise(
-                "add that package to Shardlift (`shardlift image add FILE`), and update the agent; or afterward, "
-                "repeat your changes in the new package's file"
+                "add that package to Shardlift (`shardlift image add FILE`); or afterward, repeat your changes "
+                "in the new package's file"
             ),
             afterward="repeat your changes to log4j2.properties in the new package's file",
         )

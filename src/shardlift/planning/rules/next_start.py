@@ -35,9 +35,8 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
 
     The rule only warns if your script or a command in the unit could fix the cause before the start.
 
-    It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
-    too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node. Before an
-    upgrade or a task that empties a node, it warns if the host agent is too old to protect against a power cut.
+    It also blocks a task that empties a node if a file system is mounted inside the engine's data. Before an upgrade
+    with a canary, that is a warning, because only a rejection empties the node.
 
     It blocks an upgrade if the target rejects an `-E` option in the node's command, or if Elasticsearch 8 would enable
     security because `xpack.security.enabled` is not set.
@@ -59,10 +58,6 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy="fix the cause and check again, because the task also needs that host",
             )
             continue
-        if host.cannot_flush and (rule_input.kind is TaskKind.UPGRADING or rule_input.wipes_data):
-            cause, remedy = host.cannot_flush
-            reason = "a power cut or a full disk during the task could leave the node unable to start"
-            yield warns(name, reason=reason, evidence=cause, remedy=remedy)
         yield from check_installed_version(name, host, rule_input)
         yield from _check_keystore_password(name, host, rule_input)
         if rule_input.kind is TaskKind.UPGRADING:

@@ -24,12 +24,6 @@ _OUTCOMES = {"deleted": "returns if the new release has it"}
 def check_outside_files(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
     if host.installed.kind == "archive":
         return
-    if changes.is_home_only and not changes.is_partial:  # the warning for a still older agent has the same remedy
-        yield warns(
-            reason="the upgrade may replace your edits of the package's unit without a warning",
-            evidence="the installed host agent is too old to check the package's files outside the home directory",
-            remedy=advise("update it with the commands from `shardlift host sudoers`"),
-        )
     for unit in changes.edited_units:
         yield _report_unit(host, unit)
     units = {unit.path for unit in changes.edited_units}

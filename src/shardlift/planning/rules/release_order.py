@@ -33,7 +33,7 @@ def check_release_order(rule_input: RuleInput, engine: EngineKind, source: Versi
         remedy = f"confirm in Elastic's release notes that {target} was not released before {source}"
         is_undated = target not in observed and find_release_date(engine, target) is None
         if is_undated and rule_input.hosts:
-            remedy += "; with a current host agent, Shardlift reads the date once it has downloaded the release"
+            remedy += "; Shardlift reads the date once it has downloaded the release"
         yield warns(
             reason=f"the release order of {source} and {target} is unchecked",
             evidence=f"Elastic does not support an upgrade to an older release; {evidence}",

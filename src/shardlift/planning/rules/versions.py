@@ -29,8 +29,8 @@ def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) 
         yield warns(
             name,
             reason="Shardlift cannot verify that the node will start with the same version",
-            evidence=f"the host agent does not report the engine version in the package {host.installed.package}",
-            remedy="check that the package has not been upgraded since the node started, or update the host agent",
+            evidence=f"the host agent cannot find the engine version in the package {host.installed.package}",
+            remedy="check that the package has not been upgraded since the node started",
         )
     elif installed is not None and installed != running:
         yield blocks(

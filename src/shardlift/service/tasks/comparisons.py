@@ -20,6 +20,7 @@ from shardlift.engine.protocol import SamplesApi
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import AgentMismatchError
 from shardlift.jobs.operations import build_job
 from shardlift.messages.formatting import format_names, format_release, format_size
 from shardlift.messages.remedy import advise
@@ -184,6 +185,8 @@ class Comparisons:
         async def fetch_resources(node: Node) -> SandboxCapacity:
             try:
                 capacity = await hosts.get_sandbox(node, job_id="no-task").fetch_capacity()
+            except AgentMismatchError:
+                raise
             except DriverError as error:
                 return SandboxCapacity(error.message)
             other = f"it has the package {capacity.installed}, and the node runs {source}" * (

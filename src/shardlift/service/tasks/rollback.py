@@ -124,7 +124,7 @@ class RollbackService:
         warnings: tuple[str, ...] = (gap,) if gap else ()
         unknown = [node.name for node, is_known in zip(cluster.nodes, known, strict=True) if not is_known]
         if unknown and driver.inspects:
-            cause = f"The host agent on {format_names(unknown)} is too old to report the version in its rollback data"
+            cause = f"Shardlift cannot determine the version in the rollback data of {format_names(unknown)}"
             warnings += (f"{cause}. If that is not {rollback_data.version}, the node is not started.",)
         if deadline_s is not None:
             warnings += await rehearse_rollback(driver, cluster, rollback_data, deadline_s - self._clock.elapsed_s())

@@ -22,7 +22,6 @@ installation() {
     done
     for name in "$3.yml" jvm.options; do test ! -r "$2/$name" || row config_file "$name" "$(content "$2/$name")"; done
     test ! -e "$2/$3.keystore" || row keystore "$(content "$2/$3.keystore" $((${#3} + 19)))"
-    row reports_progress yes
     for file in "$2/$3.keystore" "$2/$3.keystore".[0-9]*; do
         test ! -f "$file" ||
             row keystore_file "$(encode "${file##*/}")" "$(stat -L -c %s "$file")" "$(content "$file" $((${#3} + 19)))"

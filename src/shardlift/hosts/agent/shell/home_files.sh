@@ -128,7 +128,6 @@ report_changed_files() { # standard input has the manifest of an archive
     if test "$format" = archive; then manifest=$(head -c $PART_BYTES); else manifest=$(read_manifest); fi
     changes=$(list_changes) || fail "cannot compare $home with the files of $package $version" \
         "check that it is completely installed, and that the user $user can read it"
-    put protocol "$PROTOCOL"
     put total "$(printf %s "$changes" | grep -c '')"
     printf '%s\n' "$changes" | grep -m $COPY_FILES_MAX . | while read -r change copy entry; do put file "$entry" "$change" "$copy"; done
     outside_home report_outside_files

@@ -21,9 +21,6 @@ present_release() { # set package and version
 }
 
 need_known_data() { # All that the node stores must be in the folders that get a tree.
-    # Shardlift decides this from the effective settings (releases/node_storage.py), but its earlier releases do not.
-    ! as_engine grep -qsE '^[^#]*(shared_data|remote_store)' "$conf/$product.yml" ||
-        fail "$unit also stores indices outside its data directories: it has path.shared_data or a remote store" "use a snapshot instead"
     proven_data_paths | grep -q . || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"
     for_each_path "$(configured_data_paths)" require_no_linked_entry
     need_keepable
@@ -43,10 +40,8 @@ keep_engine() {
     installation save
     save_installation
     store_data_paths "$(proven_data_paths)" # a retry can find the node stopped
-    output=$({ # an agent of protocol 2 needs the list of plugins
-        printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts" &&
-            as_engine ls -A "$home/plugins" >"$task/plugins"
-    } 2>&1) || cannot "save the files of $unit" "$output" "$KEPT"
+    output=$({ printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts"; } 2>&1) ||
+        cannot "save the files of $unit" "$output" "$KEPT"
 }
 
 need_kept_engine() { :; } # all of it has a digest

@@ -381,7 +381,7 @@ refused_index() { # print the exception that names an index, with its causes: th
         END { print said }' "$REHEARSAL/errors"
 }
 
-report_exit() { # GUESS of the cause, for earlier releases of Shardlift. It now finds the cause in the output itself.
+report_exit() { # GUESS of the cause, which Shardlift uses if it finds none in the output
     (rehearsed no "$1")
     put status "$(sed -n 's/^node ended with //p' "$REHEARSAL/out" | tail -n 1)"
     tail -c $LOG_BYTES "$REHEARSAL/out" | grep -av '^node ended with' | label_lines console

@@ -12,7 +12,7 @@ export ${prefix}_JAVA_OPTS="\$(printf %s "\${${prefix}_JAVA_OPTS-}" | sed 's/$ou
 END
 }
 
-print_overrides() { # as options of the engine. Earlier releases of Shardlift send none, and rely on `small_cache`.
+print_overrides() { # as options of the engine. Shardlift sends none if it cannot parse the settings file.
     local overrides
     if overrides=$(tar -xOf "$REHEARSAL/replacements.tar" .shardlift-overrides 2>/dev/null); then
         printf '%s\n' "$overrides" | sed -nE 's/^[a-z_.]+=[a-z0-9-]+$/-E&/p' | paste -s -d ' '
