@@ -36,8 +36,8 @@ from shardlift.model.backups import find_observed_mounts
 from shardlift.model.plan import PriorSnapshots
 from shardlift.model.requests import Intent, extract_options
 from shardlift.model.rule_options import RuleOptions
+from shardlift.model.stages import CHECK_STAGE, Stage
 from shardlift.model.task import Preparation
-from shardlift.model.wait import CHECK_STAGE
 from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.ignoring import list_ignored_findings
@@ -108,7 +108,7 @@ class Admission:
         deadline: RequestDeadline | None = None,
         initial_check: InitialCheck | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
-        stages: Sequence[str] = (),
+        stages: Sequence[Stage] = (),
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
 
@@ -116,7 +116,7 @@ class Admission:
         `lease`: the cluster lease, if the caller already holds it.
         `initial_check`: a wider check to run before the preparation, in place of `check_cluster_only`.
         `on_check`: receives the complete check on which the task is based.
-        `stages`: the lines for the stages that the caller has finished.
+        `stages`: the stages that the caller has finished.
         """
         require_not_busy(cluster)
         hosts = self.backend.get_cluster_driver(cluster)

@@ -20,6 +20,7 @@ from shardlift.engine.failures import (
     CLUSTER_BLOCK,
     ResponseTooLargeError,
     find_http_status_remedy,
+    find_tls_alert,
     is_certificate_error,
     is_connection_refused,
 )
@@ -227,7 +228,7 @@ class FailoverRequest:
             return
         if is_connection_refused(error.cause):
             self._transport.logins.record_outage(name)
-        elif is_certificate_error(error.cause) or "refused the TLS connection" in reason:
+        elif is_certificate_error(error.cause) or find_tls_alert(error.cause):
             self._problem = ConnectionProblem.CERTIFICATE
         elif _lacks_master(error):
             self._problem = ConnectionProblem.NO_MASTER

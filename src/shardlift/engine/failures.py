@@ -83,9 +83,15 @@ def describe_connection_failure(cause: Exception, timeout_s: float) -> str:
     if is_certificate_error(cause):
         reason = getattr(cause.certificate_error, "verify_message", None) or cause.certificate_error
         return f"has a certificate that Shardlift does not trust ({to_printable(reason)})"
-    if alert := re.search(r"(?:tlsv13?|sslv3|ssl/tls) alert ([a-z ]*[a-z])", str(cause)):
-        return f"refused the TLS connection ({alert[1]})"
+    if alert := find_tls_alert(cause):
+        return f"refused the TLS connection ({alert})"
     return f"{'refused' if is_connection_refused(cause) else 'dropped'} the connection"
+
+
+def find_tls_alert(cause: BaseException | None) -> str | None:
+    """Return the alert with which the other side has refused a TLS connection."""
+    match = re.search(r"(?:tlsv13?|sslv3|ssl/tls) alert ([a-z ]*[a-z])", str(cause))
+    return match[1] if match else None
 
 
 def describe_error_response(name: str, status: int, reason: str) -> str:

@@ -21,6 +21,10 @@ GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pas
 _RECOVERY_BLOCK, _MASTER_BLOCK = "SERVICE_UNAVAILABLE/1/", "SERVICE_UNAVAILABLE/2/"
 
 
+class StateNotRecoveredError(EngineError):
+    """Raised when the cluster has a master, but has not recovered its state yet."""
+
+
 class ClusterStateGuard:
     """An `Engine` mixin that raises EngineError if the cluster state has not been recovered yet.
 
@@ -65,7 +69,7 @@ async def _explain_block[T](read: Awaitable[T]) -> T:
 
 
 def _make_error() -> EngineError:
-    return EngineError(NOT_RECOVERED, remedy=GATEWAY_REMEDY, status=HTTPStatus.SERVICE_UNAVAILABLE.value)
+    return StateNotRecoveredError(NOT_RECOVERED, remedy=GATEWAY_REMEDY, status=HTTPStatus.SERVICE_UNAVAILABLE.value)
 
 
 def _require_recovered_state(health: ObservedHealth) -> None:

@@ -21,9 +21,9 @@ from shardlift.messages.formatting import format_duration, format_names, format_
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Cluster, HostReport, Image, Node, Severity, Task, TaskKind, Wait, WaitKind
 from shardlift.model.discovery import DiscoveryConfig
-from shardlift.model.rehearsal_results import describe_rehearsals
+from shardlift.model.rehearsal_results import build_rehearsal_stage
 from shardlift.model.requests import Intent
-from shardlift.model.stages import REHEARSAL_STAGE
+from shardlift.model.stages import Stage
 from shardlift.model.task import Preparation
 from shardlift.model.wait import STAGES
 from shardlift.planning.rules.registry import check_hosts
@@ -38,12 +38,12 @@ async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: In
         await hosts.prepare_image(image)
         if hosts.inspects or not hosts.prepares_at_once:
             took = format_duration(time.monotonic() - start_s)
-            record_stage(f"Download: {format_release(image.reference)} is on all hosts, after {took}")
+            record_stage(Stage("Download", f"{format_release(image.reference)} is on all hosts, after {took}"))
     start_s = time.monotonic()
     reports = await fetch_host_reports(hosts, cluster, image, intent)
     if rehearsals := {name: report.rehearsal for name, report in reports.items() if report.rehearsal}:
         took = format_duration(time.monotonic() - start_s)
-        record_stage(f"{REHEARSAL_STAGE}{describe_rehearsals(rehearsals)}, after {took}")
+        record_stage(build_rehearsal_stage(rehearsals, took))
     return reports
 
 
@@ -171,5 +171,6 @@ def describe_preparation_wait(progress: RequestProgress | None = None) -> Wait:
     current = {activity.node: activity.what for activity in progress.activities if not activity.ended}
     by_work = {activity: [name for name in current if current[name] == activity] for activity in current.values()}
     listed = "; ".join(f"{format_names(names)}: {activity}" for activity, names in by_work.items())
-    evidence = {"hosts": current} | ({STAGES: [*progress.stages]} if progress.stages else {})
+    stages = [stage.as_dict() for stage in progress.stages]
+    evidence = {"hosts": current} | ({STAGES: stages} if stages else {})
     return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", evidence)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from shardlift.model import Finding
 from shardlift.model.host_report import Rehearsal, RehearsalResult
-from shardlift.model.stages import has_stage_problem
+from shardlift.model.stages import Stage
 
 
 @dataclass(slots=True)
@@ -39,10 +39,10 @@ class Activity:
 
 @dataclass(slots=True)
 class RequestProgress:
-    """What a request has done so far. `stages` has one line for each finished stage, and `findings` its warnings."""
+    """What a request has done so far. `stages` are the finished stages, and `findings` its warnings."""
 
     activities: list[Activity] = field(default_factory=list)
-    stages: list[str] = field(default_factory=list)
+    stages: list[Stage] = field(default_factory=list)
     findings: tuple[Finding, ...] = ()
 
 
@@ -93,17 +93,15 @@ def track_activity(node: str, description: str) -> Iterator[Activity]:
         activity.ended_s = time.monotonic()
 
 
-def record_stage(line: str) -> None:
+def record_stage(stage: Stage) -> None:
     """Report that a stage has finished on all hosts, if the current request is recording activities.
 
-    The line starts with the stage's name and a colon. A stage that is repeated after a snapshot or in a retry keeps its
-    first line, but only if it has succeeded both times.
+    A stage that is repeated after a snapshot or in a retry keeps its first text, but only if it has passed both times.
     """
     if (recorded := _recorded.get()) is None:
         return
-    name = line.partition(":")[0]
-    earlier = next((known for known in recorded.stages if known.partition(":")[0] == name), None)
+    earlier = next((known for known in recorded.stages if known.name == stage.name), None)
     if earlier is None:
-        recorded.stages.append(line)
-    elif has_stage_problem(earlier) or has_stage_problem(line):
-        recorded.stages[recorded.stages.index(earlier)] = line
+        recorded.stages.append(stage)
+    elif earlier.has_problem or stage.has_problem:
+        recorded.stages[recorded.stages.index(earlier)] = stage

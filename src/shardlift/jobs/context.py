@@ -10,6 +10,7 @@ from shardlift.execution.context import AbortedError
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Cluster, Image, ObservedSnapshot, Wait, WaitKind
 from shardlift.model.job import Job
+from shardlift.model.stages import Stage
 from shardlift.model.wait import STAGES
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.jobs import JobJournal, JobStore
@@ -24,7 +25,7 @@ LONG_RETRY_DELAY_S = 3600.0
 class JobContext:
     """Everything that a job needs to operate on a cluster while it holds the cluster lease.
 
-    `stages`: one line for each stage that this attempt has found to be finished.
+    `stages`: the stages that this attempt has found to be finished.
     `own_snapshots`: the snapshots that the job has started for its next hop, by name.
     """
 
@@ -34,7 +35,7 @@ class JobContext:
     admission: Admission
     snapshots: SnapshotService
     sensitive_values: SensitiveValueCache
-    stages: list[str] = field(default_factory=list)
+    stages: list[Stage] = field(default_factory=list)
     own_snapshots: dict[str, ObservedSnapshot] = field(default_factory=dict)
 
     def get_time_from_now(self, seconds: float) -> datetime:
@@ -58,7 +59,7 @@ class JobContext:
         return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(retry_s))
 
     def add_stages(self, wait: Wait) -> Wait:
-        stages = [*dict.fromkeys(self.stages)]
+        stages = [stage.as_dict() for stage in dict.fromkeys(self.stages)]
         return replace(wait, evidence={**wait.evidence, STAGES: stages}) if stages else wait
 
     async def raise_if_aborted(self, job: Job) -> None:

@@ -15,6 +15,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Image, ObservedSnapshot, Severity, SnapshotState, Wait, WaitKind, get_next_window_start
 from shardlift.model.job import Job
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.model.stages import Stage
 from shardlift.model.wait import STAGES
 from shardlift.planning.rules.backups import indices_backed_up
 from shardlift.planning.rules.hosts import index_compatible
@@ -36,7 +37,7 @@ async def finish_started_snapshots(ctx: JobContext, job: Job) -> Wait | None:
         return None
     if job.waits is not None and _SNAPSHOT in job.waits.evidence:
         finished = job.waits.evidence.get(STAGES)
-        ctx.stages.extend(finished if isinstance(finished, list) else ())
+        ctx.stages.extend(Stage.from_dicts(finished) if isinstance(finished, list) else ())
     try:
         ctx.own_snapshots.update(await _fetch_own_snapshots(ctx, job))
     except FencedError, StoreError:
@@ -47,7 +48,7 @@ async def finish_started_snapshots(ctx: JobContext, job: Job) -> Wait | None:
         for latest in _list_taken(ctx, job, stage)[-1:]:
             if (wait := _check_snapshot(ctx, latest, image)) is not None:
                 return wait
-            ctx.stages.append(f"Snapshot: {latest.name} is complete")
+            ctx.stages.append(Stage("Snapshot", f"{latest.name} is complete"))
     return None
 
 

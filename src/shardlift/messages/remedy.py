@@ -83,14 +83,8 @@ def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str,
 
 
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the findings in an error or hop document, with the `commands`, `details` and `timing` of each.
-
-    The server sends them in separate lists, next to the findings.
-    """
+    """Return the findings in an error or hop document. An error lists the commands of all its findings together."""
     findings = document.get("findings") or ()
-    for key, name in (("finding_details", "details"), ("finding_timings", "timing")):
-        if values := document.get(key):
-            findings = [{**finding, name: value} for finding, value in zip(findings, values, strict=True)]
     if (commands := document.get("commands")) is None:
         return list(findings)
     return [{**finding, "commands": [line for line in commands if line in finding["remedy"]]} for finding in findings]

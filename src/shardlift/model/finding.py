@@ -27,6 +27,18 @@ class FindingTag(StrEnum):
     PATH_WILL_WAIT = "path_will_wait"
     NO_OLD_PACKAGE = "no_old_package"
     TARGET_IMPOSSIBLE = "target_impossible"
+    SNAPSHOT_REQUIRED = "snapshot_required"
+    KEEPS_CONTAINER = "keeps_container"
+
+
+class FindingTopic(StrEnum):
+    """The kind of a warning that views treat specially. Unlike a tag, it is stored and serialized."""
+
+    CONFIGURATION_EDITS = "configuration_edits"
+    DASHBOARDS = "dashboards"
+    KIBANA = "kibana"
+    KIBANA_BETWEEN_HOPS = "kibana_between_hops"
+    READ_ONLY_INDICES = "read_only_indices"
 
 
 class Prediction(StrEnum):
@@ -57,6 +69,10 @@ class Finding:
     `ignored_as`: if that has happened, the finding's key in `RuleOptions.accepted_findings`. It is also internal.
     `timing`: when the remedy is first due.
     `afterward`: what remains to be done after the task, in words that stand alone. Its commands are in `commands`.
+    `version`: the version that a warning is about. It is the target of its hop, unless the rule sets another.
+    `remedy_version`: the version that the cluster must still run for the remedy to work, if any.
+    `names`: what a later reminder lists, such as untested authentication methods.
+    `cause`: why an index cannot be rebuilt, without the introduction that `reason` has. It is internal.
     """
 
     rule: str
@@ -72,6 +88,11 @@ class Finding:
     ignored_as: str = field(default="", compare=False)
     timing: Timing = field(default=Timing.BEFORE, compare=False)
     afterward: str = field(default="", compare=False)
+    topic: FindingTopic | None = field(default=None, compare=False)
+    version: str = field(default="", compare=False)
+    remedy_version: str = field(default="", compare=False)
+    names: tuple[str, ...] = field(default=(), compare=False)
+    cause: str = field(default="", compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)
@@ -79,26 +100,44 @@ class Finding:
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Finding:
         """Deserialize the output of `as_dict`."""
-        remedy = Remedy(data["remedy"], data.get("commands", ()))
-        severity = Severity(data["severity"])
-        details = tuple(data.get("details", ()))
-        texts = data["subject"], data["reason"], data["evidence"], remedy
-        timing = Timing(data.get("timing", Timing.BEFORE))
-        return cls(data["rule"], severity, *texts, details=details, timing=timing, afterward=data.get("afterward", ""))
+        return cls(
+            rule=data["rule"],
+            severity=Severity(data["severity"]),
+            subject=data["subject"],
+            reason=data["reason"],
+            evidence=data["evidence"],
+            remedy=Remedy(data["remedy"], data.get("commands", ())),
+            details=tuple(data.get("details", ())),
+            timing=Timing(data.get("timing", Timing.BEFORE)),
+            afterward=data.get("afterward", ""),
+            topic=FindingTopic(topic) if (topic := data.get("topic")) else None,
+            version=data.get("version", ""),
+            remedy_version=data.get("remedy_version", ""),
+            names=tuple(data.get("names", ())),
+        )
 
     def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
-        """Serialize the finding. Without `commands`, it has only the six fields of a finding in an error."""
-        return {
+        """Serialize the finding. Without `commands`, it has only the fields of a finding in an error."""
+        document: dict[str, Any] = {
             "rule": self.rule,
             "severity": str(self.severity),
             "subject": self.subject,
             "reason": self.reason,
             "evidence": self.evidence,
             "remedy": self.remedy,
-            **({"commands": list(self.commands), "timing": str(self.timing)} if commands else {}),
-            **({"afterward": self.afterward} if commands and self.afterward else {}),
-            **({"details": list(self.details)} if commands and self.details else {}),
         }
+        if not commands:
+            return document
+        optional = {
+            "afterward": self.afterward,
+            "details": list(self.details),
+            "topic": self.topic and str(self.topic),
+            "version": self.version,
+            "remedy_version": self.remedy_version,
+            "names": list(self.names),
+        }
+        document |= {"commands": list(self.commands), "timing": str(self.timing)}
+        return document | {name: value for name, value in optional.items() if value}
 
     def __str__(self) -> str:
         return f"{self.rule}: {self.subject}: {self.reason} ({self.evidence}). {self.remedy}"

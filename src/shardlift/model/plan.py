@@ -13,7 +13,7 @@ from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.rule_options import RuleOptions
-from shardlift.model.stages import has_stage_problem
+from shardlift.model.stages import Stage
 
 AZ_MIGRATE = "az_migrate"
 MULTI_AZ_CHANGE = "multi_az_change"
@@ -25,7 +25,7 @@ ALLOCATION_ENABLE = "cluster.routing.allocation.enable"
 EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 EXCLUDE_NAME = "cluster.routing.allocation.exclude._name"
 RECOVERIES = "cluster.routing.allocation.node_concurrent_recoveries"
-# The zone attribute of nodes created by Shardlift. Plans stored by older releases always use it.
+# The zone attribute of nodes created by Shardlift. It also applies to a stored plan that names none.
 DEFAULT_ZONE_ATTRIBUTE = "zone"
 
 
@@ -66,7 +66,7 @@ class NewHost:
     `zone_attribute`: the node attribute that contains the zone.
     `names`: each name of the old host, with the name or address that replaces it.
 
-    The last two are empty in plans stored by older releases.
+    The last two are empty in stored plans that lack the field.
     """
 
     name: str
@@ -243,11 +243,11 @@ class Plan:
     `aware`: whether zone awareness is enabled after the last node is done.
     `zone_attribute`: the node attribute that contains the zone.
     `balancing`, `balancing_max_s`: the estimated final rebalancing, and its timeout as configured at task creation.
-    Both are used only for the ETA, and are None in plans stored by older releases.
+    Both are used only for the ETA, and are None in stored plans that lack the field.
     `downtime`: whether this is a full-cluster restart, with all nodes in a single batch.
     `downtime_s`: how long the cluster is expected to be unavailable.
     `starts_first`: the nodes of a full-cluster restart that must respond over HTTP before any other starts, because
-    they may not find the others. It is None in rolling plans, and in plans stored by older releases.
+    they may not find the others. It is None in rolling plans, and in stored plans that lack the field.
     `keeps`: the image that all nodes ran before the upgrade. It is set only for a full-cluster restart in which the
     hosts save rollback data.
     `undoes`: the ID of the upgrade that a rollback or rejection undoes.
@@ -255,8 +255,8 @@ class Plan:
     `follows_abort`: whether this is a rejection that the abort of its upgrade has started.
     `warnings`: sentences that describe risks to the operator.
     `findings`: the warnings from the admission check.
-    `stages`: one line for each stage before the task, such as the rehearsal.
-    `backup`: the snapshots from before an upgrade. It is None without indices, and in plans stored by older releases.
+    `stages`: the stages before the task, such as the rehearsal.
+    `backup`: the snapshots from before an upgrade. It is None without indices, and in stored plans that lack the field.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
     `policies`: the status of the lifecycle policies before the task, or None if no index had one.
@@ -281,7 +281,7 @@ class Plan:
     follows_abort: bool = False
     warnings: tuple[str, ...] = ()
     findings: tuple[Finding, ...] = ()
-    stages: tuple[str, ...] = ()
+    stages: tuple[Stage, ...] = ()
     backup: PriorSnapshots | None = None
     removable_settings: tuple[str, ...] = ()
     rule_options: RuleOptions = field(default_factory=RuleOptions)
@@ -292,9 +292,9 @@ class Plan:
         return tuple(chain.from_iterable(self.batches))
 
     @property
-    def stage_problems(self) -> tuple[str, ...]:
-        """The lines of the stages that did not succeed on every node."""
-        return tuple(filter(has_stage_problem, self.stages))
+    def stage_problems(self) -> tuple[Stage, ...]:
+        """The stages that did not succeed on every node."""
+        return tuple(stage for stage in self.stages if stage.has_problem)
 
     @property
     def canary(self) -> NodePlan | None:

@@ -1,20 +1,33 @@
-"""The lines that report the finished stages before a task's first node, such as "Rehearsal: passed on 3 nodes".
+"""The finished stages before a task's first node, such as "Rehearsal: passed on 3 nodes"."""
 
-Tasks store these lines as text, and the API returns them as text, so a client reads the result from the line.
-"""
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Self
 
 from shardlift.model.host_report import RehearsalResult
 
-REHEARSAL_STAGE = "Rehearsal: "
-_PASSED = f"{REHEARSAL_STAGE}{RehearsalResult.PASSED} on "
-_PARTLY_PASSED = f"{_PASSED}only "  # from earlier releases
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """A finished stage. Only a rehearsal can end without having passed, and it has the worst result of its nodes."""
+
+    name: str
+    text: str
+    result: RehearsalResult = RehearsalResult.PASSED
+
+    @property
+    def has_problem(self) -> bool:
+        return self.result is not RehearsalResult.PASSED
+
+    def as_dict(self) -> dict[str, str]:
+        return {"name": self.name, "text": self.text, "result": str(self.result)}
+
+    @classmethod
+    def from_dicts(cls, documents: Iterable[Mapping[str, Any]]) -> list[Self]:
+        return [cls(data["name"], data["text"], RehearsalResult(data["result"])) for data in documents]
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.text}"
 
 
-def has_stage_problem(line: str) -> bool:
-    """Return whether the line reports a rehearsal that did not pass on every node. Other stages end only on success."""
-    return line.startswith(REHEARSAL_STAGE) and (not line.startswith(_PASSED) or line.startswith(_PARTLY_PASSED))
-
-
-def has_stage_failed(line: str) -> bool:
-    """Return whether the line reports a rehearsal that failed on any node. Failures come first in a line."""
-    return line.startswith(f"{REHEARSAL_STAGE}{RehearsalResult.FAILED} on ")
+CHECK_STAGE = Stage("Check", "the cluster is ready")

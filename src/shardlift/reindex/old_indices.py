@@ -26,6 +26,7 @@ from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import build_upgrade_intent
+from shardlift.model.stages import Stage
 from shardlift.planning.advice.system_indices import is_system_index
 from shardlift.planning.reindex.plan import (
     exclude_blocked_rebuilds,
@@ -164,7 +165,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 
     try:
         results = await run_rebuilds(ctx, job, rebuilds, report_progress)
-        ctx.stages.append(_describe_results(results))
+        ctx.stages.append(Stage("Rebuild", _describe_results(results)))
         wait = _wait_for_replacements(ctx, results)
     except FencedError, StoreError, AbortedError:
         raise
@@ -178,7 +179,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 
 def _describe_results(results: Sequence[RebuildResult]) -> str:
     sentences = (
-        f"Rebuild: finished for {format_names([result.index for result in results])}.",
+        f"finished for {format_names([result.index for result in results])}.",
         describe_new_names([result.new for result in results if result.new and result.new != result.index], 3),
         *(f"Warning: {result.warning}." for result in results if result.warning),
     )

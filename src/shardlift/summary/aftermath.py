@@ -9,7 +9,7 @@ from shardlift.messages.quoting import command
 from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
 from shardlift.model import Finding, SubStep, Task, TaskStatus
 from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
-from shardlift.model.finding import Timing
+from shardlift.model.finding import FindingTopic, Timing
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.release_order import get_engine_of_version
 from shardlift.planning.paths.version_advice import is_advice_for_version
@@ -85,12 +85,11 @@ def _iter_remaining_steps(upgrade: WholeUpgrade) -> Iterator[Step]:
     """Yield the steps of all hops. Advice that names a version is omitted once the cluster has moved on from it."""
     tasks = upgrade.completing_tasks
     for task, following in zip_longest(tasks, tasks[1:]):
-        left = following and get_source_version(following)
         for finding in task.plan.findings:
             if task is not upgrade.tasks[0] and _is_due_before_approval(finding, task):
                 step = _build_step(finding, finding.remedy)
                 yield replace(step, title=text("Before you approve: {}", step.title))
-            elif finding.afterward and not (left and str(left) in finding.afterward):
+            elif finding.afterward and not (following and finding.topic is FindingTopic.DASHBOARDS):
                 yield _build_step(finding, finding.afterward)
     for task in upgrade.tasks[:-1]:  # the last one reports them in its own note
         yield from iter_policy_steps(task)

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 from shardlift.messages.quoting import command
 from shardlift.model.held_canary import HeldCanary
-from shardlift.model.wait import DO_NOT_APPROVE
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Step, Summary, SummaryAction, SummaryState
@@ -32,8 +31,8 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
         Step("Find the cause in its log", command=build_diagnose_command(cluster_state.cluster, [name])),
         Step(f"Then bring it back, or {'reject it' if can_reject else 'abort the task'}", actions=actions),
     )
-    detail = f"{DO_NOT_APPROVE} It receives no shards, and no other node stops."
-    return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps)
+    detail = "Do not approve the canary now. It receives no shards, and no other node stops."
+    return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps, is_canary_unavailable=True)
 
 
 def describe_held_canary(summary: Summary, cluster_state: ClusterState) -> Summary:

@@ -123,6 +123,7 @@ class Summary:
     `last_resort`: the latest of them, after a successful upgrade.
     `afterward`: what the warnings of all hops leave to be done.
     `changes`: what all hops have changed, apart from the version.
+    `is_canary_unavailable`: whether it advises against an approval, because the canary is down or not responding.
     """
 
     state: SummaryState
@@ -141,6 +142,7 @@ class Summary:
     afterward: tuple[Step, ...] = ()
     ways_back: tuple[WayBack, ...] = ()
     changes: tuple[Changes, ...] = ()
+    is_canary_unavailable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

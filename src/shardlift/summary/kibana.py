@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from shardlift.model import TaskStatus
-from shardlift.planning.rules.stack import KIBANA_REASON
+from shardlift.model.finding import FindingTopic
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Step, Summary
 from shardlift.summary.phase import Phase
@@ -14,10 +14,10 @@ def add_kibana_reminder(summary: Summary, cluster_state: ClusterState) -> Summar
     """Add the reminder if Kibana uses the cluster, and the upgrade awaits approval or has succeeded."""
     task = cluster_state.task
     findings = () if task is None else task.plan.findings
-    finding = next((candidate for candidate in findings if candidate.reason.startswith(KIBANA_REASON)), None)
+    finding = next((candidate for candidate in findings if candidate.topic is FindingTopic.KIBANA), None)
     if task is None or finding is None:
         return summary
-    version = finding.reason.removeprefix(KIBANA_REASON)
+    version = finding.version
     if cluster_state.phase is Phase.APPROVAL:
         return replace(
             summary, detail=join_text((summary.detail, text("After the last node, upgrade Kibana to {}.", version)))

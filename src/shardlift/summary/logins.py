@@ -1,7 +1,7 @@
 """The reminder to test logins before an upgrade becomes irreversible."""
 
 from shardlift.model import Task
-from shardlift.planning.rules.authentication import UNTESTED, logins_tested
+from shardlift.planning.rules.authentication import logins_tested
 from shardlift.summary.wording import text
 
 
@@ -14,8 +14,6 @@ def format_login_test_reminder(upgrade: Task | None, when: str) -> str:
     finding = next((candidate for candidate in findings if candidate.rule == logins_tested.id), None)
     if finding is None:
         return ""
-    if finding.evidence.startswith(UNTESTED):
-        return text(
-            "Shardlift has not tested logins with {}. Test them {}.", finding.evidence.removeprefix(UNTESTED), when
-        )
+    if finding.names:
+        return text("Shardlift has not tested logins with {}. Test them {}.", ", ".join(finding.names), when)
     return text("Shardlift could not read the authentication methods. Test that users can log in {}.", when)

@@ -405,7 +405,7 @@ async def test_check_is_not_reported_as_passed_before_the_hosts_refuse(slow: Sim
     stages = [*slow.service.activities.get_progress(slow.cluster.id).stages]
     with pytest.raises(RefusedError):
         await start
-    assert [line.partition(":")[0] for line in stages] == ["Download"]
+    assert [stage.name for stage in stages] == ["Download"]
 
 
 @pytest.mark.slow

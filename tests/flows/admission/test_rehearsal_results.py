@@ -69,6 +69,7 @@ async def test_inconclusive_rehearsal_stays_in_the_task(views: ClusterViews, dea
     document = await views.get(f"tasks/{task.id}")
     assert re.match(rf"Rehearsal: inconclusive on .* \({_INCONCLUSIVE.problem}\)", document["stages"][0])
     assert [finding["evidence"] for finding in document["findings"]] == [_INCONCLUSIVE.problem]
+    assert document["stage_results"][0]["result"] == "inconclusive"
     assert document["stages"][0] in await views.fetch_page_text(f"/tasks/{task.id}")
 
 
@@ -76,11 +77,11 @@ async def test_retry_replaces_the_failed_rehearsal_in_the_task(views: ClusterVie
     set_rehearsal_result(views, _FAILED)
     request = RestartRequest(views.lab.cluster.id, rehearse=True)
     task = await views.lab.service.start_move(request, deadline=RequestDeadline(1))
-    assert _FAILED.cause in (await views.lab.run_tasks()).plan.stages[0]
+    assert _FAILED.cause in (await views.lab.run_tasks()).plan.stages[0].text
     set_rehearsal_result(views, Rehearsal(starts=True))
     await views.lab.service.retry(task.id)
-    (line,) = (await views.lab.run_tasks()).plan.stages
-    assert line.startswith("Rehearsal: passed on ")
+    (stage,) = (await views.lab.run_tasks()).plan.stages
+    assert str(stage).startswith("Rehearsal: passed on ")
 
 
 async def test_check_reports_the_progress_of_its_rehearsal(views: ClusterViews) -> None:

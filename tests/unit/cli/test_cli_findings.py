@@ -11,7 +11,6 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import merge_repeated_findings
 from shardlift.model import Finding
-from shardlift.model.configuration_edits import EDITS_REASON
 from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
 from tests.support.clusters.samples import IMAGE, make_cluster
@@ -142,13 +141,14 @@ def make_warning(**fields: object) -> dict[str, object]:
 
 
 def make_edits_warning(version: str, *edits: str) -> dict[str, object]:
-    return make_warning(reason=f"{EDITS_REASON}Elasticsearch {version}", evidence=version, details=edits)
+    reason = f"edits for Elasticsearch {version}"
+    return make_warning(reason=reason, evidence=version, details=edits, version=version, topic="configuration_edits")
 
 
 def test_warnings_that_differ_only_in_the_version_are_shown_as_one(capsys) -> None:
     print_findings([make_edits_warning("8.19.21", "remove x", "merge"), make_edits_warning("9.5.3", "merge")])
     assert capsys.readouterr().out.splitlines() == [
-        f"! {EDITS_REASON}Elasticsearch 8.19.21 and 9.5.3  [a]",
+        "! Edits for Elasticsearch 8.19.21 and 9.5.3  [a]",
         "    n1",
         "    Evidence: 8.19.21; 9.5.3",
         "    - 8.19.21: remove x",
@@ -159,7 +159,10 @@ def test_warnings_that_differ_only_in_the_version_are_shown_as_one(capsys) -> No
 
 @pytest.mark.parametrize("difference", [{"remedy": "wait"}, {"subject": "n2"}, {"severity": "block"}], ids=str)
 def test_findings_for_two_versions_stay_apart_if_more_differs(difference) -> None:
-    findings = [make_warning(reason="8.19.21 fails"), make_warning(reason="9.5.3 fails", **difference)]
+    findings = [
+        make_warning(reason="8.19.21 fails", version="8.19.21"),
+        make_warning(reason="9.5.3 fails", version="9.5.3", **difference),
+    ]
     assert len(merge_repeated_findings(findings)) == 2
 
 

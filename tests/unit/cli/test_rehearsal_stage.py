@@ -12,10 +12,11 @@ from shardlift.cli.display.announcements import announce_stages
 from shardlift.hosts.activity import Activities, record_stage
 from shardlift.model import Finding, Rehearsal, Severity
 from shardlift.model.finding import Timing
-from shardlift.model.rehearsal_results import describe_rehearsals
+from shardlift.model.rehearsal_results import build_rehearsal_stage, describe_rehearsals
 
 _PASSED = Rehearsal(starts=True)
 _FAILED = Rehearsal(starts=False, cause="unknown setting")
+_INCONCLUSIVE = Rehearsal(starts=None, cause="no memory")
 _WARNING = Finding("node_restarts", Severity.WARN, "h1", "it failed", _FAILED.cause, "fix it", timing=Timing.AFTERWARD)
 
 
@@ -35,36 +36,26 @@ def test_only_a_complete_copy_that_starts_counts_as_passed(first: Rehearsal, des
 
 
 @pytest.mark.parametrize(
-    ("line", "symbol"),
-    [
-        ("Download: OpenSearch 3.4.0 is on all hosts", "✓"),
-        ("Rehearsal: passed on 3 nodes", "✓"),
-        ("Rehearsal: failed on h1 (unknown setting); passed on 2 nodes", "✗"),
-        ("Rehearsal: inconclusive on h1 (no memory)", "!"),
-        ("Rehearsal: did not pass", "!"),  # from an older server, like the next one
-        ("Rehearsal: passed on only 2 of 3 nodes", "!"),
-    ],
+    ("first", "second", "symbol"),
+    [(_PASSED, _PASSED, "✓"), (_PASSED, _INCONCLUSIVE, "!"), (_PASSED, _FAILED, "✗"), (_INCONCLUSIVE, _FAILED, "✗")],
 )
-def test_only_a_successful_stage_has_a_tick(line: str, symbol: str, monkeypatch, capsys) -> None:
-    for name, value in {"FORCE_COLOR": "1", "COLUMNS": "80", "TERM": "xterm"}.items():
+def test_only_a_successful_stage_has_a_tick(first, second, symbol: str, monkeypatch, capsys) -> None:
+    stage = build_rehearsal_stage({"h1": first, "h2": second}, "1 s")
+    for name, value in {"FORCE_COLOR": "1", "COLUMNS": "100", "TERM": "xterm"}.items():
         monkeypatch.setenv(name, value)
-    announce_stages(Session(WarningServer()), [line])
-    assert Text.from_ansi(capsys.readouterr().err).plain.strip() == f"{symbol} {line}"
+    announce_stages(Session(WarningServer()), [stage.as_dict()])
+    assert Text.from_ansi(capsys.readouterr().err).plain.strip() == f"{symbol} {stage}"
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "kept"),
-    [
-        ("passed on 1 node", "passed on 1 node earlier", "passed on 1 node"),
-        ("passed on 1 node", "inconclusive on h1 (no memory)", "inconclusive on h1 (no memory)"),
-        ("inconclusive on h1 (no memory)", "passed on 1 node", "passed on 1 node"),
-    ],
+    ("first", "second", "kept"), [(_PASSED, _PASSED, 0), (_PASSED, _INCONCLUSIVE, 1), (_INCONCLUSIVE, _PASSED, 1)]
 )
-def test_repeated_rehearsal_keeps_its_first_line_only_if_both_passed(first: str, second: str, kept: str) -> None:
+def test_repeated_rehearsal_keeps_its_first_line_only_if_both_passed(first, second, kept: int) -> None:
+    stages = [build_rehearsal_stage({"h1": first}, "1 s"), build_rehearsal_stage({"h1": second}, "2 s")]
     with Activities().record("one") as progress:
-        record_stage(f"Rehearsal: {first}")
-        record_stage(f"Rehearsal: {second}")
-    assert progress.stages == [f"Rehearsal: {kept}"]
+        for stage in stages:
+            record_stage(stage)
+    assert progress.stages == [stages[kept]]
 
 
 @dataclass
@@ -78,7 +69,7 @@ class WarningServer:
     def send_with_progress(self, _path: str, body: bytes, _meanwhile: object) -> tuple[int, bytes]:
         self.bodies.append(json.loads(body))
         findings = [_WARNING.as_dict()] if self.bodies[-1].get("rehearse") else []
-        return 200, json.dumps({"plan": self.plan, "findings": findings, "stages": []}).encode()
+        return 200, json.dumps({"plan": self.plan, "findings": findings, "stage_results": []}).encode()
 
 
 def test_restart_prints_the_warnings_of_its_task(capsys) -> None:

@@ -112,5 +112,5 @@ def test_check_and_refused_upgrade_list_same_commands(books):
 
 
 def test_findings_of_hop_keep_their_details() -> None:
-    hop = {"findings": [{"remedy": "a"}, {"remedy": "b"}], "commands": [], "finding_details": [[], ["line"]]}
+    hop = {"findings": [{"remedy": "a", "details": []}, {"remedy": "b", "details": ["line"]}], "commands": []}
     assert [finding["details"] for finding in list_findings(hop)] == [[], ["line"]]

@@ -11,6 +11,7 @@ import pytest
 from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import Task, Wait, WaitKind
+from shardlift.model.stages import Stage
 from shardlift.store.jobs import JobStore
 from tests.support.databases.old_state_dirs import unpack_state_dir
 
@@ -59,6 +60,52 @@ async def test_plain_text_wait_gets_its_kind(fast_home: Path, stored: str, wait:
     with edit_recorded_database(fast_home) as database:
         database.execute("UPDATE task SET waiting_for = ?", (stored,))
     assert (await load_migrated_task(fast_home)).between_nodes == wait
+
+
+async def test_stage_lines_get_their_results(fast_home: Path) -> None:
+    results = {
+        "Download: OpenSearch 3.4.0 is on all hosts": "passed",
+        "Rehearsal: passed on 3 nodes": "passed",
+        "Rehearsal: failed on h1 (error: unknown setting); passed on 2 nodes": "failed",
+        "Rehearsal: inconclusive on h1 (no memory)": "inconclusive",
+        "Rehearsal: did not pass": "inconclusive",
+        "Rehearsal: passed on only 2 of 3 nodes": "inconclusive",
+    }
+    wait = {"waiting_for": "its hosts", "kind": "prepare", "stages": [*results]}
+    with edit_recorded_database(fast_home) as database:
+        database.execute(
+            "UPDATE task SET plan = json_set(plan, '$.stages', json(?)), waiting_for = ?",
+            (json.dumps([*results]), json.dumps(wait)),
+        )
+    task = await load_migrated_task(fast_home)
+    assert {str(stage): stage.result for stage in task.plan.stages} == results
+    assert Stage.from_dicts(task.between_nodes.evidence["stages"]) == [*task.plan.stages]
+
+
+async def test_warnings_get_their_fields(fast_home: Path) -> None:
+    texts = [
+        {"reason": "Shardlift will change the configuration for Elasticsearch 9.2.4"},
+        {"reason": "Kibana uses this cluster, and must also be upgraded to 9.2.4"},
+        {"reason": "Kibana 8.19.21 must run between the hops, but the upgrade path does not wait for it"},
+        {"reason": "on Elasticsearch 9.2.4, these indices will be permanently read-only"},
+        {"reason": "Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes"},
+        {"remedy": "keep only the old defaults that you depend on. While on OpenSearch 2.19.4, send it"},
+        {"evidence": "untested authentication methods: office (ldap), sso (saml)"},
+    ]
+    empty = {"rule": "r", "severity": "warn", "subject": "", "reason": "", "evidence": "", "remedy": ""}
+    with edit_recorded_database(fast_home) as database:
+        stored = json.dumps([empty | text for text in texts])
+        database.execute("UPDATE task SET plan = json_set(plan, '$.findings', json(?))", (stored,))
+    *findings, defaults, logins = (await load_migrated_task(fast_home)).plan.findings
+    assert [(finding.topic, finding.version) for finding in findings] == [
+        ("configuration_edits", "9.2.4"),
+        ("kibana", "9.2.4"),
+        ("kibana_between_hops", "8.19.21"),
+        ("read_only_indices", "9.2.4"),
+        ("dashboards", ""),
+    ]
+    assert defaults.remedy_version == "2.19.4"
+    assert logins.names == ("office (ldap)", "sso (saml)")
 
 
 async def test_route_beside_jobs_becomes_a_job_with_a_hidden_host_command(fast_home: Path) -> None:

@@ -6,7 +6,6 @@ from datetime import timedelta
 import pytest
 
 from shardlift.messages.quoting import quote_name
-from shardlift.messages.shared_causes import EDITS_REASON
 from shardlift.model import (
     EngineKind,
     Finding,
@@ -15,6 +14,7 @@ from shardlift.model import (
     TaskStatus,
     Version,
 )
+from shardlift.model.finding import FindingTopic
 from shardlift.model.plan import PriorSnapshots
 from shardlift.planning.paths.version_advice import defer_advice
 from shardlift.planning.restore_points import find_restore_point
@@ -55,7 +55,7 @@ def make_warning(reason: str, **fields) -> Finding:
 def test_remaining_steps_of_earlier_hops_stay_unless_they_name_a_version_that_is_gone() -> None:
     earlier = (
         make_warning("lasting", afterward="set it again"),
-        make_warning("gone", afterward="start Dashboards 2.19.4"),
+        make_warning("gone", afterward="start Dashboards 2.19.4", topic=FindingTopic.DASHBOARDS),
     )
     summary = summarize_two_hops(earlier, (make_warning("last", afterward="test it"),))
     assert [step.title for step in summary.afterward] == ["Lasting", "Last"]
@@ -64,7 +64,10 @@ def test_remaining_steps_of_earlier_hops_stay_unless_they_name_a_version_that_is
 def test_advice_for_a_version_in_between_is_withheld_first_and_given_at_the_approval() -> None:
     request = 'PUT _cluster/settings {"persistent": {"a": "1"}}'
     advice = make_warning(
-        "a default changes", remedy=f"While on OpenSearch 2.19.4, send {request}", commands=(request,)
+        "a default changes",
+        remedy=f"While on OpenSearch 2.19.4, send {request}",
+        commands=(request,),
+        remedy_version="2.19.4",
     )
     hop = PlannedHop(EngineKind.OPENSEARCH, Version(2, 19, 4), IMAGE)
     assert defer_advice(advice, hop).commands == ()
@@ -74,7 +77,10 @@ def test_advice_for_a_version_in_between_is_withheld_first_and_given_at_the_appr
 
 
 def test_changes_list_the_edits_of_all_hops() -> None:
-    first, second = ((make_warning(f"{EDITS_REASON}it", details=(f"a.yml: remove {key}",)),) for key in "xy")
+    first, second = (
+        (make_warning("edits", topic=FindingTopic.CONFIGURATION_EDITS, details=(f"a.yml: remove {key}",)),)
+        for key in "xy"
+    )
     (changes,) = summarize_two_hops(first, second).changes
     assert changes.lines == ("a.yml: remove x", "a.yml: remove y")
 

@@ -207,7 +207,7 @@ def _check_or_start_task(
     session = get_cli_session(context)
 
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:
-        announce_stages(session, progress["stages"])
+        announce_stages(session, progress["stage_results"])
 
     task: api.TaskDocument = post_and_show_progress(client, ref, move, body=body, announce=announce)
     announce(task)

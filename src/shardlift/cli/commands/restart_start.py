@@ -44,7 +44,7 @@ def start_restart(session: Session, ref: str, body: Mapping[str, object]) -> api
     """Start the task, and print each stage and warning as soon as the server reports it."""
 
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:
-        announce_stages(session, progress["stages"])
+        announce_stages(session, progress["stage_results"])
         announce_warnings(session, progress["findings"], ref, is_upgrade=False)
 
     task: api.TaskDocument = post_and_show_progress(session.get_client(), ref, "restart", body=body, announce=announce)

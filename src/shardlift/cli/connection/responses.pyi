@@ -46,14 +46,6 @@ class AuditPage(TypedDict):
     total: int
     records: list[AuditDocument]
 
-class BareFindingDocument(TypedDict):
-    rule: str
-    severity: Literal["block", "warn"]
-    subject: str
-    reason: str
-    evidence: str
-    remedy: str
-
 class ChangedDefaultDocument(TypedDict):
     setting: str
     old: str | None
@@ -409,6 +401,11 @@ class SnapshotPage(TypedDict):
     total: int
     snapshots: list[SnapshotDocument]
 
+class StageDocument(TypedDict):
+    name: str
+    text: str
+    result: Literal["passed", "failed", "inconclusive"]
+
 class StepDocument(TypedDict):
     node: str
     order: int
@@ -655,6 +652,8 @@ class FindingDocument(TypedDict):
     details: list[str]
     timing: Literal["before", "afterward", "information"]
     afterward: str
+    topic: Literal["configuration_edits", "dashboards", "kibana", "kibana_between_hops", "read_only_indices"] | None
+    version: str
 
 class ForecastDocument(TypedDict):
     ends: bool
@@ -818,6 +817,7 @@ class SummaryDocument(TypedDict):
     last_resort: NextStepDocument | None
     afterward: list[NextStepDocument]
     changes: list[ChangesDocument]
+    is_canary_unavailable: bool
 
 class TaskDocument(TypedDict):
     task_id: str
@@ -850,6 +850,7 @@ class TaskDocument(TypedDict):
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
+    stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
     rejected: bool
@@ -954,6 +955,7 @@ class AbortedTaskDocument(TypedDict):
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
+    stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
     rejected: bool
@@ -974,6 +976,7 @@ class AbortedTaskDocument(TypedDict):
 class ActivityList(TypedDict):
     activities: list[ActivityDocument]
     stages: list[str]
+    stage_results: list[StageDocument]
     findings: list[FindingDocument]
 
 class AllStatus(TypedDict):
@@ -1075,9 +1078,8 @@ HopReportDocument = TypedDict(
         "new_names": list[str],
         "rollovers": list[str],
         "can_snapshot": bool,
-        "findings": list[BareFindingDocument],
+        "findings": list[FindingDocument],
         "commands": list[str],
-        "finding_details": list[list[str]],
         "finding_timings": list[Literal["before", "afterward", "information"]],
         "plan": PlanDocument | None,
         "forecast": ForecastDocument | None,
@@ -1119,6 +1121,7 @@ class ListedTask(TypedDict):
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
+    stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
     rejected: bool
@@ -1203,6 +1206,7 @@ class StartedTaskDocument(TypedDict):
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
+    stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
     rejected: bool

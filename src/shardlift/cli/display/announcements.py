@@ -10,13 +10,15 @@ from shardlift.cli.display.output import make_stderr_console, print_notice
 from shardlift.cli.display.screen import can_redraw, print_log_line
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.model.finding import Severity
-from shardlift.model.stages import has_stage_failed, has_stage_problem
+from shardlift.model.host_report import RehearsalResult
+from shardlift.model.stages import Stage
 from shardlift.model.task import SCRIPT_MUST_REJECT
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
 FindingDocument = Mapping[str, Any]
+_STAGE_STATES = {RehearsalResult.PASSED: "ok", RehearsalResult.INCONCLUSIVE: "warn", RehearsalResult.FAILED: "trouble"}
 type _CheckOrStart = (
     api.UpgradeCheckAnswer
     | api.GroupCheckDocument
@@ -80,32 +82,27 @@ def announce_notices(session: Session, warnings: Sequence[str]) -> bool:
     return bool(warnings)
 
 
-def announce_stages(session: Session, stages: Iterable[str]) -> None:
+def announce_stages(session: Session, stages: Iterable[Mapping[str, Any]]) -> None:
     """Print one line for each newly finished stage."""
-    for line in stages:
+    for stage in Stage.from_dicts(stages):
+        line = str(stage)
         if line not in session.shown_stages:
             session.shown_stages.add(line)
             if can_redraw():
                 output = OutputBuffer(make_stderr_console())
-                output.text(line, lead=output.get_status_symbol(_get_stage_state(line)) + " ").print()
+                output.text(line, lead=output.get_status_symbol(_STAGE_STATES[stage.result]) + " ").print()
             else:
                 print_log_line(line)
 
 
-def _get_stage_state(line: str) -> str:
-    if has_stage_failed(line):
-        return "trouble"
-    return "warn" if has_stage_problem(line) else "ok"
-
-
 def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> None:
     """Print what remains to be said about a task that has just started. The next hop has its own stages."""
-    announce_stages(session, task["stages"])
+    announce_stages(session, task["stage_results"])
     session.shown_stages.clear()
     announce_warnings(session, task["findings"], cluster)
 
 
 def announce_progress(session: Session, cluster: str, progress: api.ActivityList) -> None:
     """Print the stages and warnings of a request that has no response yet."""
-    announce_stages(session, progress["stages"])
+    announce_stages(session, progress["stage_results"])
     announce_warnings(session, progress["findings"], cluster)

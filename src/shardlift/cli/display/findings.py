@@ -13,7 +13,7 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import split_at_commands
-from shardlift.messages.shared_causes import EDITS_REASON
+from shardlift.model.finding import FindingTopic
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # any further right is hard to read
@@ -83,9 +83,8 @@ def _add_evidence(output: OutputBuffer, finding: Mapping[str, Any]) -> None:
 
     Commands, requests and configuration edits are there to be copied, so they are always shown.
     """
-    can_cut = (
-        output.console.is_terminal and finding["severity"] == "warn" and not finding["reason"].startswith(EDITS_REASON)
-    )
+    has_edits = finding.get("topic") == FindingTopic.CONFIGURATION_EDITS
+    can_cut = output.console.is_terminal and finding["severity"] == "warn" and not has_edits
     is_cut, hidden = False, 0
     if evidence := finding["evidence"]:
         end = len(output.lines) + _EVIDENCE_LINES_MAX

@@ -15,7 +15,7 @@ from shardlift.cli.display.task_tracker import describe_host_work, format_elapse
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
-from shardlift.model.wait import CHECK_STAGE
+from shardlift.model.stages import CHECK_STAGE, Stage
 from shardlift.summary.phase import PHASE_LABELS
 from shardlift.summary.wording import NOUNS
 
@@ -90,7 +90,7 @@ def print_task(task: api.TaskDocument, status: api.Status | None, *, verbose: bo
     extra_fields = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
-        **dict(_split_stage(line) for line in task["stages"] if line != CHECK_STAGE),
+        **{stage.name.lower(): stage.text for stage in Stage.from_dicts(task["stage_results"]) if stage != CHECK_STAGE},
         "ignored rules": ", ".join(task["ignored_rules"]),
         "moved": format_size(moved) if moved else None,
         "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
@@ -102,11 +102,6 @@ def print_task(task: api.TaskDocument, status: api.Status | None, *, verbose: bo
     lines = {node["name"]: node for node in status["nodes"]} if status else {}
     _add_nodes(output, {**task, "interrupted": (status or task)["interrupted"]}, lines, verbose=verbose)
     add_next_steps(output.add_blank_line(), status["summary"] if status else None, status).print()
-
-
-def _split_stage(line: str) -> tuple[str, str]:
-    name, _, result = line.partition(": ")
-    return name.lower(), result
 
 
 def describe_task_policy(policy: api.PolicyDocument) -> str:

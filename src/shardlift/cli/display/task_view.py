@@ -16,7 +16,7 @@ from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.scripts import is_script
 from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
-from shardlift.model.wait import CANARY_PROBLEM, DO_NOT_APPROVE, CanaryProblem
+from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.data import ActionKind
 from shardlift.summary.phase import Phase
 
@@ -59,7 +59,7 @@ class TaskView:
         wait, summary = self.tracker.task["waits"], self.tracker.summary
         problem = wait["evidence"].get(CANARY_PROBLEM) if wait else None
         is_down = problem in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}
-        is_down |= summary is not None and summary["detail"].startswith(DO_NOT_APPROVE)  # before the task notices it
+        is_down |= summary is not None and summary["is_canary_unavailable"]  # before the task notices it
         keys = {} if is_down else {"y": WaitAction.APPROVE}
         return keys | ({"r": WaitAction.REJECT} if wait and WaitAction.REJECT in wait["actions"] else {})
 

@@ -162,7 +162,7 @@ class _Watcher:
         self._can_prompt = can_prompt and is_interactive()
         self._has_explained_approval = False
         self._session = session
-        self._earlier_stages = frozenset(tracker.task["stages"])
+        self._earlier_stages = tracker.task["stage_results"]
         self._view = TaskView(tracker, hop)
         self._screen = LiveDisplay(self._view.draw) if can_redraw() and tracker.is_running else None
         logs = (session.verbose or not can_redraw()) and (tracker.is_running or since is not None)
@@ -211,7 +211,7 @@ class _Watcher:
     def _show_warnings(self) -> None:
         task = self._tracker.task
         # A task that prepares its own hosts finishes these stages while it is being watched.
-        announce_stages(self._session, (line for line in task["stages"] if line not in self._earlier_stages))
+        announce_stages(self._session, (stage for stage in task["stage_results"] if stage not in self._earlier_stages))
         announce_notices(self._session, task["warnings"])
 
     def _prompt_for_approval(self) -> None:

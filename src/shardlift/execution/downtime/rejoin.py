@@ -3,7 +3,7 @@
 import math
 from collections.abc import Awaitable, Callable, Mapping
 
-from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
+from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED, StateNotRecoveredError
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.downtime.start_order import StartOrder
@@ -107,7 +107,7 @@ class ClusterRejoinSteps:
                 members = await ctx.engine.fetch_members()
             except EngineError as error:
                 members = Members()
-                if error.message == NOT_RECOVERED:  # some releases do not list their nodes until then
+                if isinstance(error, StateNotRecoveredError):  # some releases do not list their nodes until then
                     if not left_s:
                         raise StepFailedError(
                             f"{NOT_RECOVERED} after {timeout_s:.0f} s", remedy=GATEWAY_REMEDY

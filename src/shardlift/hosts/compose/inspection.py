@@ -46,6 +46,7 @@ from shardlift.model import (
 from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.model.finding import FindingTag
 from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.engine_release import EngineRelease
@@ -135,7 +136,9 @@ class ComposeInspection(Hosts):
             with suppress(DriverError):  # a restart needs no files, and the report has this error
                 sources, version = await self._services.project.load(), report.installed.version
                 if drift := await checks.check_node_drift(self._services, sources, spec, container, version):
-                    findings += (replace(drift, severity=Severity.WARN, reason=_KEEPS_CONTAINER),)
+                    findings += (
+                        replace(drift, severity=Severity.WARN, reason=_KEEPS_CONTAINER, tag=FindingTag.KEEPS_CONTAINER),
+                    )
             obstacles = [
                 (f"{finding.reason}: {finding.evidence}", finding.remedy)
                 for finding in _list_blocking_findings([report])
@@ -153,7 +156,7 @@ class ComposeInspection(Hosts):
         }
 
     async def _rehearse_restart(self, node: Node, report: HostReport) -> Rehearsal:
-        if any(finding.reason == _KEEPS_CONTAINER for finding in report.findings):
+        if any(finding.tag is FindingTag.KEEPS_CONTAINER for finding in report.findings):
             return Rehearsal(
                 starts=None, cause="its copy is made from the Compose files, which differ from its container"
             )

@@ -19,6 +19,7 @@ class DefaultsAdvice:
     remedy: str
     timing: Timing
     afterward: str = ""
+    version: str = ""  # the version that the cluster must still run for the first steps
 
 
 def advise_keeping_defaults(
@@ -47,7 +48,10 @@ def advise_keeping_defaults(
             steps += ", then restart the nodes one at a time"
         sentences.append(advise("Once all nodes run {}, {}", format_release(target.reference), steps))
         afterward = advise("if you depend on the old defaults, {}", steps)
-    return DefaultsAdvice(join_remedies(". ", sentences), Timing.BEFORE if existing else Timing.AFTERWARD, afterward)
+    remedy = join_remedies(". ", sentences)
+    if existing:
+        return DefaultsAdvice(remedy, Timing.BEFORE, afterward, str(oldest.version))
+    return DefaultsAdvice(remedy, Timing.AFTERWARD, afterward)
 
 
 def _iter_steps(entries: Sequence[ReviewedDefault], observation: Observation, engine: EngineKind) -> Iterator[str]:

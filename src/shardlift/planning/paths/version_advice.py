@@ -1,20 +1,17 @@
 """Advice that can be followed only while the cluster runs a certain version of an upgrade path."""
 
-import re
 from dataclasses import replace
 
 from shardlift.messages.formatting import format_release
 from shardlift.model import Finding, PlannedHop, Severity, Version
 from shardlift.model.finding import Timing
-from shardlift.model.release_order import get_engine_of_version
 
 
 def is_advice_for_version(finding: Finding, version: Version | None) -> bool:
-    """Return whether the finding is a warning with something to paste, and its remedy names that release."""
+    """Return whether the finding is a warning with something to paste, which works only on that version."""
     if version is None or finding.severity is not Severity.WARN or not finding.commands:
         return False
-    release = format_release(f"{get_engine_of_version(version)}:{version}")
-    return release in re.findall(r"\b[A-Za-z]{1,20} \d{1,4}\.\d{1,4}\.\d{1,4}\b", finding.remedy)
+    return finding.remedy_version == str(version)
 
 
 def defer_advice(finding: Finding, hop: PlannedHop) -> Finding:

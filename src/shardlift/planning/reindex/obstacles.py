@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import cached_property
 
 from shardlift.messages.formatting import format_names
@@ -114,9 +115,9 @@ def build_plugin_index_obstacle(running: EngineKind) -> CopyObstacle:
     )
 
 
-def build_rebuild_finding(index: str, reason: str, evidence: str, remedy: str) -> Finding:
-    reason = f"Shardlift cannot rebuild this index: {reason}"
-    return blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible")
+def build_rebuild_finding(index: str, cause: str, evidence: str, remedy: str) -> Finding:
+    reason = f"Shardlift cannot rebuild this index: {cause}"
+    return replace(blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible"), cause=cause)
 
 
 def _check_index_state(index: ObservedIndex, copies: list[ShardCopy]) -> Iterator[tuple[str, str, str]]:

@@ -1,6 +1,7 @@
 """The rule about authentication methods that Shardlift cannot test."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding
@@ -9,7 +10,6 @@ from shardlift.planning.rules.readiness import find_known_issues, is_release_cha
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 
-UNTESTED = "untested authentication methods: "
 _SECURITY_CONFIG = "/_security/api/securityconfig"
 
 
@@ -31,12 +31,14 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
     if readiness is None:
         return
     if external := [method for method in readiness.authentication or () if not method.internal]:
-        yield warns(
+        names = tuple(f"{quote_name(method.name)} ({method.type})" for method in external)
+        warning = warns(
             reason="Shardlift cannot test whether users can still log in after the upgrade",
-            evidence=UNTESTED + ", ".join(f"{quote_name(method.name)} ({method.type})" for method in external),
+            evidence=f"untested authentication methods: {', '.join(names)}",
             remedy=_advise_login_test(rule_input),
             timing=Timing.AFTERWARD,
         )
+        yield replace(warning, names=names)
     for problem in (problem for path, problem in readiness.read_errors.items() if path.endswith(_SECURITY_CONFIG)):
         issues = [
             f"{rule_input.image.reference} has a known issue: {fault.what} ({fault.source})"

@@ -1,6 +1,7 @@
 """The rule about settings whose default changes in the target version."""
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 
 from shardlift.messages.formatting import format_names, format_release, pluralize
 from shardlift.model import Finding, Observation, ObservedIndex, Readiness
@@ -56,7 +57,7 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     }
     if changes:
         advice = advise_keeping_defaults(list(changes.values()), observation, target)
-        yield warns(
+        warning = warns(
             reason=f"{format_release(target.reference)} changes {pluralize(len(changes), 'default')} "
             "that this cluster does not override",
             evidence="; ".join((f"the defaults of {oldest.version} and {target.version}", *_iter_gaps(rule_input))),
@@ -65,6 +66,7 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
             timing=advice.timing,
             afterward=advice.afterward,
         )
+        yield replace(warning, remedy_version=advice.version)
 
 
 def _iter_gaps(rule_input: RuleInput) -> Iterator[str]:

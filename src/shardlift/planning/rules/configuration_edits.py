@@ -5,10 +5,9 @@ from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_release, pluralize
 from shardlift.messages.quoting import to_printable
-from shardlift.messages.shared_causes import EDITS_REASON
 from shardlift.model import Finding
 from shardlift.model.configuration_edits import EDITS_REMEDY
-from shardlift.model.finding import Timing
+from shardlift.model.finding import FindingTopic, Timing
 from shardlift.planning.rules.rule_input import RuleInput, warns
 
 
@@ -27,9 +26,10 @@ def report_configuration_edits(rule_input: RuleInput) -> Iterator[Finding]:
         for edit, names in nodes_by_edit.items()
     ]
     yield warns(
-        reason=f"{EDITS_REASON}{format_release(image.reference)}",
+        reason=f"Shardlift will change the configuration for {format_release(image.reference)}",
         evidence=f"{pluralize(len(edits), 'edit')} with the upgrade to {image.version}",
         details=map(to_printable, edits),
         remedy=EDITS_REMEDY,
         timing=Timing.AFTERWARD,
+        topic=FindingTopic.CONFIGURATION_EDITS,
     )

@@ -6,10 +6,9 @@ from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import Finding
+from shardlift.model.finding import FindingTopic
 from shardlift.planning.paths.versions import is_opened_read_only
 from shardlift.planning.rules.rule_input import RuleInput, informs, warns
-
-_EFFECT = "will be permanently read-only"  # `list_read_only_indices` looks for this text in stored findings
 
 
 def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
@@ -27,7 +26,7 @@ def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
     if closed := sorted(index.name for index in affected if index.closed):
         names = format_names([*map(quote_name, closed)])
         yield warns(
-            reason=f"on {release}, these closed indices {_EFFECT}",
+            reason=f"on {release}, these closed indices will be permanently read-only",
             evidence="they are too old for writes, and Shardlift rebuilds no closed index",
             remedy=advise(
                 "to keep {} writable, open it before the upgrade, so that it can be rebuilt: {}",
@@ -35,17 +34,20 @@ def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
                 request("POST {}/_open", closed[0]),
             ),
             details=closed,
+            topic=FindingTopic.READ_ONLY_INDICES,
             afterward=f"to write to {names} again, copy the documents into a new index",
         )
     if blocked := sorted(index.name for index in affected if not index.closed):
         yield informs(
-            reason=f"on {release}, these indices {_EFFECT}",
+            reason=f"on {release}, these indices will be permanently read-only",
             evidence="they are too old for writes, so their write block cannot be removed there",
             remedy="to write to one of them later, copy its documents into a new index",
             details=blocked,
+            topic=FindingTopic.READ_ONLY_INDICES,
         )
 
 
 def list_read_only_indices(findings: Iterable[Finding]) -> tuple[str, ...]:
     """Return the sorted names of the indices that a hop makes read-only, from the findings in its plan."""
-    return tuple(sorted({name for finding in findings if finding.reason.endswith(_EFFECT) for name in finding.details}))
+    lists = (finding.details for finding in findings if finding.topic is FindingTopic.READ_ONLY_INDICES)
+    return tuple(sorted({name for names in lists for name in names}))

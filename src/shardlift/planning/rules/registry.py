@@ -222,11 +222,15 @@ def check_batches(rule_input: RuleInput, batches: Iterable[Iterable[Node]]) -> t
     return _run_rules(BATCH_RULES, replace(rule_input, node=None, batches=tuple(tuple(batch) for batch in batches)))
 
 
+def _complete_finding(finding: Finding, rule: Rule, rule_input: RuleInput) -> Finding:
+    """Fill in the fields that a rule can omit."""
+    subject = finding.subject or rule_input.cluster.name
+    return replace(finding, rule=rule.id, subject=subject, version=finding.version or str(rule_input.image.version))
+
+
 def _run_rules(rules: tuple[Rule, ...], rule_input: RuleInput) -> tuple[Finding, ...]:
     return tuple(
-        apply_ignored_rules(
-            replace(finding, rule=rule.id, subject=finding.subject or rule_input.cluster.name), rule_input
-        )
+        apply_ignored_rules(_complete_finding(finding, rule, rule_input), rule_input)
         for rule in rules
         if rule.is_applicable(rule_input)
         for finding in rule(rule_input)

@@ -23,7 +23,7 @@ from shardlift.model import (
 )
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
-from shardlift.model.finding import FindingTag, Prediction, Timing
+from shardlift.model.finding import FindingTag, FindingTopic, Prediction, Timing
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.allocation import limits
 
@@ -265,13 +265,14 @@ def warns(
     details: Iterable[str] = (),
     timing: Timing = Timing.BEFORE,
     afterward: str = "",
+    topic: FindingTopic | None = None,
 ) -> Finding:
     """Return a finding that warns the operator without blocking anything.
 
     An interactive `upgrade` holds for a warning whose `timing` is BEFORE. It repeats `afterward` at its end.
     """
     finding = Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag, details=tuple(details))
-    return replace(finding, timing=timing, afterward=afterward)
+    return replace(finding, timing=timing, afterward=afterward, topic=topic)
 
 
 informs = partial(warns, timing=Timing.INFORMATION)

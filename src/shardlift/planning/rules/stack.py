@@ -1,19 +1,18 @@
 """Rules about the upgrade order of the cluster, Kibana or Dashboards, and other connected software."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from shardlift.messages.formatting import format_names, format_release
-from shardlift.messages.shared_causes import KIBANA_BETWEEN_HOPS, KIBANA_USES_CLUSTER
 from shardlift.model import EngineKind, Finding, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
-from shardlift.model.finding import Timing
+from shardlift.model.finding import FindingTopic, Timing
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.planning.rules.readiness import find_old_releases, is_release_change, is_remote_cluster_setting
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.dates import list_known_releases
 
-KIBANA_REASON = f"{KIBANA_USES_CLUSTER}, and must also be upgraded to "
 _DASHBOARDS = ".kibana"
 _FIRST_WITHOUT_ENTERPRISE_SEARCH = 9
 
@@ -57,6 +56,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=format_names(dashboards),
             remedy="stop all its instances before the upgrade; after the last node, start only the new version",
             afterward=f"start the version of Kibana or Dashboards that matches {format_release(target.reference)}",
+            topic=FindingTopic.DASHBOARDS,
         )
     files = (key for host in observation.readiness.hosts for key in host.settings)
     keys = {*observation.settings.persistent, *observation.settings.transient, *files}
@@ -99,10 +99,11 @@ def _warn_about_kibana(rule_input: RuleInput, source: Version) -> Finding:
         remedy += ". Shardlift stops and upgrades Kibana itself if it is in the Compose project"
     evidence = f"{format_names(_list_dashboards_indices(rule_input))}, on Elasticsearch {source}"
     return warns(
-        reason=f"{KIBANA_REASON}{target}",
+        reason=f"Kibana uses this cluster, and must also be upgraded to {target}",
         evidence=evidence,
         remedy=remedy,
         timing=Timing.BEFORE if source.major < target.major else Timing.AFTERWARD,
+        topic=FindingTopic.KIBANA,
     )
 
 
@@ -110,15 +111,17 @@ def warn_about_kibana_between_hops(later: RuleInput) -> Iterator[Finding]:
     """Warn that a later hop starts without waiting for Kibana. Kibana 9 rejects saved objects from before 8.18."""
     if _is_major_elasticsearch_upgrade(later) and _list_dashboards_indices(later):
         source = later.cluster.version
-        yield warns(
+        warning = warns(
             later.cluster.name,
-            reason=f"Kibana {source}{KIBANA_BETWEEN_HOPS}",
+            reason=f"Kibana {source} must run between the hops, but the upgrade path does not wait for it",
             evidence=f"Kibana {later.image.version} needs the saved objects that Kibana {source} has migrated",
             remedy=f"if you still use Kibana, upgrade one hop at a time, first with --to {source}. Before a major "
             "upgrade, resolve the critical issues in its Upgrade Assistant, and stop it. After each hop, upgrade "
             "Kibana to the same version",
             rule=others_in_order.id,
+            topic=FindingTopic.KIBANA_BETWEEN_HOPS,
         )
+        yield replace(warning, version=str(source))
 
 
 @rule(RuleStage.PLAN, kinds=UPGRADES, only_if=_is_major_elasticsearch_upgrade)

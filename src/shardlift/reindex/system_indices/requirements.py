@@ -8,13 +8,13 @@ from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Health, IndexBody, Observation
 from shardlift.model.cluster import ADOPTED, COMPOSE, COMPOSE_SSH
+from shardlift.model.finding import FindingTag
 from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
 from shardlift.planning.advice.system_indices import SECURITY_INDEX
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.reindex.system_indices.security_settings import find_security_auto_init_evidence
 
 SIZE_MAX_BYTES = 1 << 30  # of the primaries; the documents pass through Shardlift's database
-NEEDS_SNAPSHOT = "a system index requires a snapshot"
 _SECURITY_FIELDS = frozenset({"config", "internalusers", "rolesmapping"})
 
 
@@ -109,7 +109,8 @@ def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
             else "no usable snapshot contains it"
         )
         remedy = advise("run `shardlift snapshot create {}`", facts.cluster.name)
-        yield Requirement.SNAPSHOT, CopyObstacle(NEEDS_SNAPSHOT, evidence, remedy)
+        reason = "a system index requires a snapshot"
+        yield Requirement.SNAPSHOT, CopyObstacle(reason, evidence, remedy, FindingTag.SNAPSHOT_REQUIRED)
 
 
 def _check_security(facts: RebuildFacts) -> _Unmet:

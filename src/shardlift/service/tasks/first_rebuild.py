@@ -19,7 +19,6 @@ from shardlift.planning.advice.old_indices import OldIndices
 from shardlift.planning.rules.hosts import index_compatible, report_old_index
 from shardlift.planning.rules.rule_input import informs
 from shardlift.reindex.old_indices import find_old_indices
-from shardlift.reindex.system_indices.requirements import NEEDS_SNAPSHOT
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.snapshots.service import SnapshotService
 
@@ -53,7 +52,7 @@ class FirstRebuildChecker:
         request = upgrade.request
         obstacles = {finding.subject: finding for finding in plan.findings if finding.subject not in old.plugin_indices}
         unmet = [finding for finding in plan.findings if finding.subject in old.plugin_indices]
-        needs_snapshot = any(finding.reason.endswith(NEEDS_SNAPSHOT) for finding in unmet)
+        needs_snapshot = any(finding.tag is FindingTag.SNAPSHOT_REQUIRED for finding in unmet)
         steps = await self._list_prerequisites(upgrade.cluster, unmet)
         working = replace(
             request,
@@ -95,8 +94,8 @@ class FirstRebuildChecker:
         """Return one sentence for each unmet requirement. The command itself can take a missing snapshot."""
         steps: dict[str, str] = {}
         for finding in unmet:
-            reason = finding.reason.partition(": ")[2]
-            if reason != NEEDS_SNAPSHOT:
+            reason = finding.cause or finding.reason
+            if finding.tag is not FindingTag.SNAPSHOT_REQUIRED:
                 steps.setdefault(reason, advise("{} ({}): {}", reason, finding.evidence, finding.remedy))
             elif reason not in steps:
                 error = await self._snapshots.find_snapshot_blocker(cluster)

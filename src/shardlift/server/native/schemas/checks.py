@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, BeforeValidator, Field
 
 from shardlift.model import Finding, NodePlan, Plan
-from shardlift.model.finding import Timing
+from shardlift.model.finding import FindingTopic, Timing
 from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.base import Document, Timestamp, make_nested_field
 from shardlift.server.native.schemas.summaries import SummaryDocument
@@ -51,6 +51,8 @@ class FindingDocument(BareFindingDocument):
     details: list[str] = Field(default=[], description="A list that belongs to the evidence, such as log messages")
     timing: Timing = Field(default=Timing.BEFORE, description=_TIMING_DESCRIPTION)
     afterward: str = Field(default="", description="What remains to be done after the task; usually empty")
+    topic: FindingTopic | None = Field(default=None, description="The kind of warning, if views treat it specially")
+    version: str = Field(default="", description="The version that it is about, usually the target; may be empty")
 
 
 class NativeErrorBody(ErrorBody):
@@ -239,10 +241,6 @@ def _list_commands(findings: Sequence[Finding]) -> list[str]:
     return list(dict.fromkeys(line for finding in findings for line in finding.commands))
 
 
-def _list_details(findings: Sequence[Finding]) -> list[list[str]]:
-    return [list(finding.details) for finding in findings]
-
-
 def _list_timings(findings: Sequence[Finding]) -> list[Timing]:
     return [finding.timing for finding in findings]
 
@@ -279,12 +277,9 @@ class HopReportDocument(Document):
     can_snapshot: bool = Field(
         default=False, description="Whether the request would rebuild an index without a backup, and can take one"
     )
-    findings: list[BareFindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
+    findings: list[FindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"
-    )
-    finding_details: Annotated[list[list[str]], BeforeValidator(_list_details)] = make_nested_field(
-        "check.findings", "The `details` of each finding, in the same order"
     )
     finding_timings: Annotated[list[Timing], BeforeValidator(_list_timings)] = make_nested_field(
         "check.findings", "The `timing` of each finding, in the same order"

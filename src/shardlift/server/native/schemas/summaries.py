@@ -92,6 +92,7 @@ class SummaryDocument(Document):
     changes: list[ChangesDocument] = Field(
         default=[], description="At each approval and the end of an upgrade: what all hops have changed"
     )
+    is_canary_unavailable: bool = Field(default=False, description="Whether it advises against approving the canary")
 
 
 class LiveDocument(Document):

@@ -20,6 +20,7 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
+from shardlift.model.host_report import RehearsalResult
 from shardlift.planning.estimates.eta import compute_eta
 from shardlift.releases.references import parse_release_reference
 from shardlift.server.native.schemas.base import Count, Document, Text, Timestamp, make_nested_field
@@ -61,9 +62,20 @@ class ActivityDocument(Document):
     ended: bool = Field(description="Whether it has ended, successfully or not")
 
 
+class StageDocument(Document):
+    """A stage that has finished before a task's first node."""
+
+    name: str = Field(description="Its name", examples=["Rehearsal"])
+    text: str = Field(description="What it has done")
+    result: RehearsalResult = Field(
+        description="The worst result of any node; only a rehearsal can end without passing"
+    )
+
+
 class ActivityList(Document):
     activities: list[ActivityDocument] = Field(description="In start order")
     stages: list[Text] = Field(default=[], description="One line for each stage of the request that has finished")
+    stage_results: list[StageDocument] = Field(default=[], validation_alias="stages", description="The same, as fields")
     findings: list[FindingDocument] = Field(default=[], description="The warnings that are known so far")
 
 
@@ -168,6 +180,7 @@ class TaskHead(Document):
     stages: list[Text] = make_nested_field(
         "plan.stages", "One line for each stage before it started, such as its snapshot and rehearsal", default=[]
     )
+    stage_results: list[StageDocument] = make_nested_field("plan.stages", "The same stages, as fields", default=[])
     ignored_rules: list[str] = make_nested_field(
         "plan.rule_options.ignore_rules", "The rules that its request ignored", default=[]
     )

@@ -1,4 +1,7 @@
-"""Convert plans, jobs, waits and policies to one format each, and delete routes and outdated sessions."""
+"""Convert plans, jobs, waits and policies to one format each, and delete routes and outdated sessions.
+
+Stages and warnings get fields for the facts that were only in their text.
+"""
 
 import json
 import re
@@ -19,6 +22,15 @@ _PLAN_FIELDS = {
     "settling": "balancing",
     "settling_max_s": "balancing_max_s",
 }
+_VERSION = r"\b\d{1,3}\.\d{1,3}\.\d{1,3}\b"
+_TOPICS_BY_REASON = {
+    "^Shardlift will change the configuration for ": "configuration_edits",
+    "^Kibana or OpenSearch Dashboards uses this cluster": "dashboards",
+    "^Kibana uses this cluster": "kibana",
+    " must run between the hops, but the upgrade path does not wait for it$": "kibana_between_hops",
+    "will be permanently read-only$": "read_only_indices",
+}
+_UNTESTED = "untested authentication methods: "
 # These have no owner, are a guest's without a guest's kind, or have a name that does not end with their access key.
 _DELETE_OUTDATED_SESSIONS = """
 DELETE FROM session
@@ -60,6 +72,9 @@ def _convert_rows(name: str, convert: Callable[[Document], None], *columns: sa.C
 def _convert_task(task: Document) -> None:
     plan = task["plan"] = _rename_plan_fields(task["plan"])
     plan["batches"] = [[_rename_plan_fields(node) for node in batch] for batch in plan["batches"]]
+    plan["stages"] = [_convert_stage(line) for line in plan.get("stages", ())]
+    for finding in plan.get("findings", ()):
+        _add_finding_fields(finding)
     _split_host_command(task["policy"])
 
 
@@ -74,6 +89,29 @@ def _rename_plan_fields(document: Document) -> Document:
     return {_PLAN_FIELDS.get(name, name): value for name, value in document.items()}
 
 
+def _convert_stage(line: str | Document) -> Document:
+    if not isinstance(line, str):
+        return line
+    name, _, text = line.partition(": ")
+    if name != "Rehearsal" or re.match("passed on (?!only )", text):
+        result = "passed"
+    else:
+        result = "failed" if text.startswith("failed on ") else "inconclusive"
+    return {"name": name, "text": text, "result": result}
+
+
+def _add_finding_fields(finding: Document) -> None:
+    for pattern, topic in _TOPICS_BY_REASON.items():
+        if re.search(pattern, finding["reason"]):
+            finding["topic"] = topic
+    if len(versions := re.findall(_VERSION, finding["reason"])) == 1:
+        finding["version"] = versions[0]
+    if match := re.search(rf"While on \w+ ({_VERSION})", finding["remedy"]):
+        finding["remedy_version"] = match[1]
+    if finding["evidence"].startswith(_UNTESTED):
+        finding["names"] = re.split(r"(?<=\)), ", finding["evidence"].removeprefix(_UNTESTED))
+
+
 def _split_host_command(policy: Document) -> None:
     """Separate the program from the placeholder for its arguments."""
     if policy.get("host_command_id"):
@@ -83,7 +121,10 @@ def _split_host_command(policy: Document) -> None:
 def _convert_wait(text: str | None) -> str | None:
     if not text:
         return None
-    return text if text.startswith("{") else json.dumps(_parse_plain_wait(text))
+    wait = json.loads(text) if text.startswith("{") else _parse_plain_wait(text)
+    if "stages" in wait:
+        wait["stages"] = [_convert_stage(line) for line in wait["stages"]]
+    return json.dumps(wait)
 
 
 def _parse_plain_wait(text: str) -> Document:
