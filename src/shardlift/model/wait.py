@@ -45,8 +45,7 @@ CONNECTION_PROBLEM = "connection_problem"
 ABSENT_NODES = "absent_nodes"
 """The evidence key of a wait for nodes that have left the cluster, which holds their names."""
 STAGES = "stages"
-"""The evidence key of a wait before the first node, which holds one line for each finished stage."""
-CHECK_STAGE = "Check: the cluster is ready"
+"""The evidence key of a wait before the first node, which holds each finished `Stage` as a dictionary."""
 SINGLE_COPIES = "single_copies"
 """The evidence key of an approval wait that names the replicated indices which are down to one copy."""
 IS_REPLICATED = "is_replicated"
@@ -61,8 +60,6 @@ CANARY_INCIDENTS = "canary_incidents"
 """The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
 HOST_UNREACHABLE = "host_unreachable"
 """The evidence key of a wait that is true if a host is unusable, as opposed to the cluster."""
-DO_NOT_APPROVE = "Do not approve the canary now."
-"""The start of a summary's detail while the canary is unavailable."""
 
 
 class CanaryProblem(StrEnum):

@@ -39,10 +39,7 @@ Document = dict[str, Any]
 
 @dataclass(slots=True)
 class _Host:
-    """Node fields that are serialized separately from the rest of the node.
-
-    This keeps the data readable by earlier Shardlift releases, which reject nodes with unknown fields.
-    """
+    """Node fields that the stored format keeps separately from the rest of the node."""
 
     folder: SimDataDirectory = field(default_factory=SimDataDirectory)
     kept: dict[str, SimRollbackData] = field(default_factory=dict)

@@ -44,7 +44,7 @@ async def read_abandoned_histories(connection: AsyncConnection, cluster_id: str)
 async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> datetime:
     """Return the earliest time at which an upgrade could have started the new engine version.
 
-    Returns `datetime.min` if the upgrade task is missing, because an earlier Shardlift release may have pruned it.
+    Returns `datetime.min` if the upgrade task is missing, which is possible in a pruned history.
     """
     changed = await _find_first_change_time(connection, upgrade_id)
     created = changed or await connection.scalar(select(task.c.created_at).where(task.c.id == upgrade_id))

@@ -85,7 +85,7 @@ class DriverOperations:
                 f"The node now runs on {host.name} ({host.address}). Its old host still has the engine and data.",
                 {"host": host.name, "address": host.address, "fresh_data": True},
             )
-        await confirm_data_paths(ctx)  # an earlier release may have stopped the node
+        await confirm_data_paths(ctx)  # a stored task may have stopped the node without this check
         changed = await ctx.driver.switch_image(
             ctx.node, ctx.image, task_id=ctx.task_id, fresh_data=ctx.plan.fresh_data
         )
@@ -175,7 +175,7 @@ class DriverOperations:
         )
 
     async def finish(self, ctx: StepContext) -> None:
-        await confirm_data_paths(ctx)  # data that an earlier build set aside can contain foreign files
+        await confirm_data_paths(ctx)  # data that a stored task has set aside can contain foreign files
         await ctx.driver.discard_old_data(ctx.node, task_id=ctx.task_id)
         ctx.check_lease()
         await ctx.driver.finish_installation(task_id=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)

@@ -79,7 +79,7 @@ async def revert_canary(ctx: StepContext) -> StepResult:
     if ctx.policy.is_operator_managed:
         return await get_host_operations(ctx.policy).replace(ctx)
     ctx.check_lease()
-    await confirm_data_paths(ctx)  # an earlier release may have stopped the node
+    await confirm_data_paths(ctx)  # a stored task may have stopped the node without this check
     restored = await ctx.driver.revert_canary(ctx.node, ctx.image, task_id=ctx.task_id, upgrade_id=_get_upgrade_id(ctx))
     return StepResult(
         f"Reinstalled {ctx.image.reference}, and emptied the node's data path.",
