@@ -28,11 +28,6 @@ class WaitKind(StrEnum):
     HOP_FAILED = "hop_failed"
     OTHER = "other"
 
-    @classmethod
-    def _missing_(cls, value: object) -> WaitKind:
-        del value  # a newer release running alongside this one may define more kinds
-        return cls.OTHER
-
 
 OPERATOR_WAITS = frozenset(
     {WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED}
@@ -120,12 +115,9 @@ _COMMANDS: Mapping[str, tuple[str, ...]] = {
 
 
 def build_wait_commands(actions: Iterable[str], evidence: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the CLI command for each action, with arguments taken from the wait's evidence.
-
-    Unknown actions from a newer server are skipped.
-    """
-    known = (_COMMANDS[action] for action in actions if action in _COMMANDS)
-    return tuple(command(template, *(evidence[key] for key in keys)) for template, *keys in known)
+    """Return the CLI command for each action, with arguments taken from the wait's evidence."""
+    templates = (_COMMANDS[action] for action in actions)
+    return tuple(command(template, *(evidence[key] for key in keys)) for template, *keys in templates)
 
 
 @dataclass(frozen=True, slots=True)
