@@ -20,7 +20,6 @@ import pytest
 
 from shardlift.model import values
 from shardlift.model.values import InvalidValueError
-from shardlift.model.values.zones import parse_time_zone
 from shardlift.server.docs import get_openapi_document
 from tests.support.api.api_client import BASE, ApiClient
 from tests.support.api.api_project import NEW, make_api_project
@@ -47,8 +46,8 @@ PARTS = (
     "{node}",
     "\n",
 )
-PREFIXES = ("", "", "1", "a", "https://a/", "opensearch:", "22-4 ", "~")
-SUFFIXES = ("", "", "x", "p", "%", " 22-4")
+PREFIXES = ("", "", "1", "a", "https://a/", "opensearch:", "22:00-04:00 ", "~")
+SUFFIXES = ("", "", "x", "p", "%", " 22:00-04:00")
 CALLS_PER_CHARACTER = 6
 # Valid values that let a request get far enough for its other fields to be parsed.
 VALID_VALUES = {
@@ -89,8 +88,6 @@ def test_parser_handles_long_input_in_linear_time(name: str) -> None:
     parser = discover_parsers()[name]
     needed = [param for param in inspect.signature(parser).parameters.values() if param.default is param.empty]
     others = [[NEW] * 20 if "Sequence" in str(param.annotation) else "a" for param in needed[1:]]
-    with suppress(InvalidValueError):
-        parse_time_zone("nowhere")  # warm up: the time zone names are loaded once per process
     for text in (
         *generate_repetitive_texts(name, 200, 60),
         *generate_repetitive_texts(name, 300, 20),

@@ -26,7 +26,6 @@ from shardlift.model.values.numbers import (
         (parse_percent, "85", 85),
         (parse_percent, "85%", 85),
         (parse_percent, "85,5 %", 85.5),
-        (parse_percent, "85 percent", 85),
         (parse_percent, "0.85%", 0.85),
         (parse_percent, 0, 0),
         (parse_percent, 0.001, 0.001),  # no node meets this limit, whether it is a fraction or a percentage
@@ -46,25 +45,16 @@ from shardlift.model.values.numbers import (
         (parse_size, "1,5TB", 3 * 2**39),
         (parse_size, "512M", 2**29),
         (parse_retention_days, "1440M", 1),
-        *(
-            (parse_size, typed, 2**31)
-            for typed in ("2Gi", "2 gigabytes", "2 Gibibyte", "2\u00a0Go", "2 048 MiB", "2GByte")
-        ),
-        *((parse_number, typed, 1_000_000) for typed in ("1,000,000", "1.000.000", "1\u202f000\u202f000", "1'000'000")),
-        *((parse_number, typed, 1234.5) for typed in ("1,234.5", "1.234,5", "1 234,5")),
+        *((parse_size, typed, 2**31) for typed in ("2Gi", "2 gigabytes", "2 048 MiB")),
+        *((parse_number, typed, 10_000) for typed in ("10 000", "10\u202f000")),
+        (parse_number, "1 234,5", 1234.5),
         (parse_number, "1.500", 1.5),
-        *((parse_percent, typed, 85) for typed in ("85\u202f%", "%85", "85 per cent")),
-        *(
-            (parse_duration, typed, 900)
-            for typed in ("PT15M", "pt15m", "15M", "00:15:00", ".25h", "15\u00a0min.", "PT0,25H")
-        ),
-        *(
-            (parse_duration, typed, 5400)
-            for typed in ("1 hour and 30 minutes", "1h, 30m", "P0DT1H30M", "1h29m60s", "1h.5h")
-        ),
+        (parse_percent, "85\u202f%", 85),
+        *((parse_duration, typed, 900) for typed in ("PT15M", "pt15m", "15M", "00:15:00", ".25h", "PT0,25H")),
+        *((parse_duration, typed, 5400) for typed in ("P0DT1H30M", "1h29m60s")),
         *((parse_duration, typed, 604_800) for typed in ("1w", "P1W", "1 week")),
-        *((parse_duration, typed, 0.5) for typed in ("500000us", "500000\u00b5s", "500000micros")),
-        *((parse_rate, typed, 0.5) for typed in ("0,5", "0.5/s", "30r/m", "30 per minute", "1800 requests/hour")),
+        (parse_duration, "500000micros", 0.5),
+        *((parse_rate, typed, 0.5) for typed in ("0,5", "0.5/s", "30/min")),
         *((parse_retention_days, typed, 183) for typed in ("183", "183 days", "6 months", "P6M", "0.5y")),
     ],
 )
@@ -83,6 +73,7 @@ def test_number_without_unit_uses_default_unit() -> None:
         (parse_number, "fast", "'fast' is not a number"),
         (parse_number, "", "'' is not a number"),
         (parse_number, "nan", "is not a number"),
+        *((parse_number, typed, "is not a number") for typed in ("1,000,000", "1.000.000", "1.234,5", "1,234.5")),
         (parse_number, True, "is not a number"),
         (parse_number, "1,000", "1,000 could mean 1000 or 1.000"),
         (parse_percent, "0.85", "0.85 is less than one percent: did you mean 85?; write 85, or 0.85%"),

@@ -284,7 +284,12 @@ async def test_invalid_form_value_shows_error_message(world: ApiProject) -> None
             assert (response.status_code in {400, 404}, expected.lower() in response.text.lower()) == (True, True), (
                 response.text
             )
-        typed = {"image": "OpenSearch 3.4.0", "strategy": "In-Place", "search_latency_ms": "50,5", "window": "fri 22-4"}
+        typed = {
+            "image": "OpenSearch 3.4.0",
+            "strategy": "In-Place",
+            "search_latency_ms": "50,5",
+            "window": "fri 22:00-04:00",
+        }
         assert ">Plan</h2>" in (await client.get(path, params=typed)).text
 
 

@@ -163,7 +163,7 @@ def test_api_gate_names_ignore_case_and_separators() -> None:
 
 
 def test_alternative_window_syntax_is_echoed_in_canonical_form(capsys: pytest.CaptureFixture[str]) -> None:
-    read_window_options(["sat 22:00-24:00 UTC", "Friday 10pm-midnight berlin"])
+    read_window_options(["sat 22:00-24:00 UTC", "Fri 10pm-midnight Europe/Berlin"])
     (notice,) = capsys.readouterr().err.splitlines()
     assert notice.endswith(" fri 22:00-24:00 Europe/Berlin")
 

@@ -1,7 +1,7 @@
 """Parsers for user input, shared by the CLI, the API, the settings and the web UI.
 
-Each parser accepts any unambiguous spelling and returns a canonical form, which it also accepts as input. Parsing time
-must be proportional to the input length, because any API client can send 1 MiB.
+Each parser accepts the forms that the manual shows and returns a canonical form, which it also accepts as input.
+Parsing time must be proportional to the input length, because any API client can send 1 MiB.
 """
 
 import re
@@ -9,14 +9,10 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
 
-_SHORT_MAX = 256  # about twice the length of a window with all days spelled out and the longest time zone
+_SHORT_MAX = 256  # enough for a list of several maintenance windows
 _PREVIEW_LENGTH = 20
 _SPACES = " \t\r\n\u00a0\u2009\u200b\u202f\u3000\ufeff"
 _QUOTES = "\"'`\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
-_DASH = re.compile(
-    r" (?:to|until|till?|through|thru|bis|a|\u00e0|au) | ?[-~\u2010-\u2015\u2212\u301c] ?|(?<=[a-z]) ?\.\. ?",
-    re.IGNORECASE,
-)
 
 
 class InvalidValueError(ValueError):
@@ -60,11 +56,6 @@ def match_keyword(word: object, keywords: Iterable[str]) -> str:
         (keyword for keyword in keywords if normalize_keyword(keyword).replace("-", "") == re.sub("[- ]", "", typed)),
         typed,
     )
-
-
-def normalize_ranges(value: object) -> str:
-    """Collapse whitespace in a short value and replace range separators with `-`, as in `mon to fri`."""
-    return _DASH.sub("-", " ".join(require_short_input(value).split()))
 
 
 class Choice(StrEnum):

@@ -1,4 +1,4 @@
-"""Parsers for gate limits, such as `heap_percent=85` or `Heap-Percent: 85 %, search_latency <= 0.2s`."""
+"""Parsers for gate limits, such as `heap_percent=85` or `heap<=85%, search_latency=0.2s`."""
 
 import re
 
@@ -13,7 +13,7 @@ _BY_SPELLING |= {
     for spelling, name in _BY_SPELLING.items()
     if spelling.endswith(("-ms", "-s", "-percent"))
 }
-_NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?(?:<=|==|[=:\u2264])", re.IGNORECASE)
+_NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?<?=", re.IGNORECASE)
 
 
 def normalize_gate_name(typed: str) -> str:

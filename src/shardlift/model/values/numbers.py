@@ -1,4 +1,4 @@
-"""Parsers for numbers with units, such as `50,5`, `85%`, `500Mi`, `1h 30min`, `PT15M` or `30/min`."""
+"""Parsers for numbers with units, such as `50,5`, `85%`, `500Mi`, `1h30m`, `PT15M` or `30/min`."""
 
 import math
 import re
@@ -7,11 +7,9 @@ from collections.abc import Mapping
 from shardlift.model.values import InvalidValueError, require_short_input, strip_input
 
 _AMBIGUOUS_COMMA = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
-_GROUPED = re.compile(r"([+-]?[1-9]\d{0,2}([,. '\u2019])\d{3}(?:\2\d{3}){0,20})(?:(?!\2)[.,](\d+))?")
-_PLAIN = re.compile(r"[-+.,\d '\u2019_]+(e[+-]?\d+)?")
-_PART = re.compile(r"([\d.,][\d., '\u2019]{0,40}) ?([a-z\u00b5\u03bc]{1,20})(?:\.(?!\d))?(?:,? and |, | )?")
-_PERCENT = re.compile(r"^%|(?:%|\uff05|per ?cent|pct|prozent)$")
-_RATE = re.compile(r"(.{1,40}?) ?(?:r|req|requests?)? ?(?:/|per) ?([a-z]{1,20})")
+_GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}(?: \d{3}){1,20}(?:[.,]\d+)?")
+_PLAIN = re.compile(r"[-+.,\d ]+(e[+-]?\d+)?")
+_PART = re.compile(r"([\d.,][\d., ]{0,40})([a-z]{1,20}) ?")
 _ISO_NUMBER = r"(?:(\d{1,20}(?:[.,]\d{1,20})?)"
 _ISO = re.compile(
     rf"p{_ISO_NUMBER}y)?{_ISO_NUMBER}m)?{_ISO_NUMBER}w)?{_ISO_NUMBER}d)?"
@@ -21,39 +19,29 @@ _ISO_UNITS = ("y", "month", "w", "d", "h", "m", "s")
 _STOPWATCH = re.compile(r"(\d{1,4}):([0-5]\d)(?::([0-5]\d))?")
 _BARE_END = re.compile(r"(\d{1,4}) ?h ?([0-5]?\d)")
 
-_POWERS = (
-    ("k", "kilo", "kibi"),
-    ("m", "mega", "mebi"),
-    ("g", "giga", "gibi"),
-    ("t", "tera", "tebi"),
-    ("p", "peta", "pebi"),
-)
 _BYTES = dict.fromkeys(("b", "byte", "bytes"), 1.0) | {
     name: 1024.0**power
-    for power, (letter, *words) in enumerate(_POWERS, 1)
-    for name in (
-        *(letter + end for end in ("", "b", "i", "ib", "o", "io")),  # `o` for the French octet
-        *(word + end for word in (letter, *words) for end in ("byte", "bytes")),
-    )
+    for power, word in enumerate(("kilo", "mega", "giga", "tera", "peta"), 1)
+    for name in (word[0], f"{word[0]}b", f"{word[0]}i", f"{word[0]}ib", f"{word}byte", f"{word}bytes")
 }
 _DAY_S = 86_400.0
 _YEAR_S = 365.25 * _DAY_S  # as in systemd.time(7)
 _SECONDS = {
-    **dict.fromkeys(("ns", "nsec", "nanos"), 1e-9),
-    **dict.fromkeys(("us", "\u00b5s", "\u03bcs", "usec", "micros", "microsecond", "microseconds"), 1e-6),
-    **dict.fromkeys(("ms", "msec", "millis", "millisecond", "milliseconds"), 0.001),
-    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
-    **dict.fromkeys(("m", "mn", "min", "mins", "minute", "minutes"), 60.0),
-    **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600.0),
+    "nanos": 1e-9,  # the engines' settings use this unit and the next
+    "micros": 1e-6,
+    "ms": 0.001,
+    **dict.fromkeys(("s", "second", "seconds"), 1.0),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
     **dict.fromkeys(("d", "day", "days"), _DAY_S),
-    **dict.fromkeys(("w", "wk", "week", "weeks"), 7 * _DAY_S),
-    **dict.fromkeys(("mo", "month", "months"), _YEAR_S / 12),
-    **dict.fromkeys(("y", "yr", "year", "years"), _YEAR_S),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * _DAY_S),
+    **dict.fromkeys(("month", "months"), _YEAR_S / 12),
+    **dict.fromkeys(("y", "year", "years"), _YEAR_S),
 }
 
 
 def parse_number(value: object) -> float:
-    """Parse a number such as `50,5`, `10 000` or `1,000,000`.
+    """Parse a number such as `50,5` or `10 000`.
 
     Raises InvalidValueError if it is invalid or ambiguous, like `1,500`.
     """
@@ -62,11 +50,7 @@ def parse_number(value: object) -> float:
         raise InvalidValueError(
             f"{text} could mean {text.replace(',', '')} or {text.replace(',', '.')}", "write it without a comma"
         )
-    grouped = _GROUPED.fullmatch(text)
-    if grouped and (grouped[2] != "." or grouped[3] or text.count(".") > 1):  # 1.500 is one and a half
-        digits = f"{grouped[1].replace(grouped[2], '')}.{grouped[3] or 0}"
-    else:
-        digits = text.replace(",", ".")
+    digits = (text.replace(" ", "") if _GROUPED.fullmatch(text) else text).replace(",", ".")
     try:
         number = math.nan if isinstance(value, bool) else float(digits)
     except ValueError:
@@ -77,12 +61,12 @@ def parse_number(value: object) -> float:
 
 
 def parse_percent(value: object) -> float:
-    """Parse a percentage such as `85`, `85%` or `85 percent`.
+    """Parse a percentage such as `85` or `85%`.
 
     Raises InvalidValueError if it is invalid or ambiguous, like `0.85` without a percent sign.
     """
     text = require_short_input(value).lower()
-    digits = _PERCENT.sub("", text, count=1)
+    digits = text.removesuffix("%")
     percent = parse_number(digits)
     if digits == text and 1 <= percent * 100 < 100:  # noqa: PLR2004  (looks like a ratio, as in engine settings)
         raise InvalidValueError(
@@ -96,9 +80,9 @@ def parse_percent(value: object) -> float:
 
 
 def parse_rate(value: object) -> float:
-    """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises InvalidValueError."""
-    match = _RATE.fullmatch(_normalize_text(value))
-    return parse_number(match[1]) / _SECONDS[match[2]] if match and match[2] in _SECONDS else parse_number(value)
+    """Convert a rate such as `5`, `5/s` or `30/min` to events per second. Raises InvalidValueError."""
+    count, _, unit = _normalize_text(value).partition("/")
+    return parse_number(count) / _SECONDS[unit] if unit in _SECONDS else parse_number(value)
 
 
 def parse_size(value: object, unit: str = "b") -> int:

@@ -10,18 +10,13 @@ LATEST = "latest"
 _LENGTH_MAX = 256
 _RELEASE = re.compile(
     r"""
-    (?:\S{0,200}/)?                                            # a registry, or a directory
-    (?:(?P<engine>elastic(?:[\ _-]?search)?|open[\ _-]?search|es|os)[\ :@=_-]{0,3})?
-    (?:(?:version|ver\.?|v)\ ?)?
+    (?:\S{0,200}/)?  # a registry
+    (?:(?P<engine>elasticsearch|opensearch)[\ :=-]?)?
+    v?
     (?:
-        (?:\d:(?=\d{1,4}\.\d{1,4}\.\d))?                       # the epoch of a package
-        (?:
-            (?P<whole>\d{1,4}\.\d{1,4}\.\d{1,4})
-            (?:-\d{1,2})?                                      # its revision
-            (?:[._-]linux)?(?:[._-](?:x64|x86_64|amd64|arm64|aarch64|noarch))?(?:\.(?:deb|rpm|tar\.gz))?
-          | (?P<line>\d{1,4}(?:\.\d{1,4})?)(?:\.[x*]){0,2}
-        )
-      | (?P<latest>latest|newest)
+        (?:\d:)?(?P<whole>\d{1,4}\.\d{1,4}\.\d{1,4})(?:-\d{1,2})?  # with the epoch and the revision of a package
+      | (?P<line>\d{1,4}(?:\.\d{1,4})?)(?:\.x){0,2}
+      | latest
     )
     """,
     re.IGNORECASE | re.ASCII | re.VERBOSE,
@@ -39,8 +34,7 @@ def normalize_release(text: str, engine: str = "") -> str:
     match = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None
     if match is None:
         return plain
-    named = match["engine"]
-    name = ("elasticsearch" if named[0] in "eE" else "opensearch") if named else engine.lower()
+    name = (match["engine"] or engine).lower()
     version = match["whole"] or match["line"] or LATEST
     return f"{name}:{version}" if name else version
 
