@@ -18,6 +18,7 @@ from shardlift.hosts.this_machine import read_machine_id
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.selection import select_release
 from shardlift.model import Access, Cluster, Image, NewHost
+from shardlift.model.values.addresses import bracket_ipv6
 from shardlift.planning.advice.connection import advise_connection
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
@@ -123,8 +124,7 @@ class RealBackend(ClusterBackend):
             return cluster
         access = decrypt_connection_settings(self._encryption, cluster)
         old = cluster.get_node(name)
-        url_host = f"[{address}]" if ":" in address else address
-        url = f"{old.url.partition('://')[0]}://{url_host}:{old.http_port}"
+        url = f"{old.url.partition('://')[0]}://{bracket_ipv6(address)}:{old.http_port}"
         moved = super().replace_node_address(cluster, name, address, host)
         nodes = tuple(replace(node, rest_url=url) if node.name == name else node for node in moved.nodes)
         names = {} if host is None else host.name_map if address == host.address else host.reverse_name_map
@@ -166,4 +166,4 @@ def _replace_hostname(url: str, names: Mapping[str, str]) -> str:
     if not new:
         return url
     port = f":{parts.port}" if parts.port else ""
-    return parts._replace(netloc=f"[{new}]{port}" if ":" in new else f"{new}{port}").geturl()
+    return parts._replace(netloc=bracket_ipv6(new) + port).geturl()

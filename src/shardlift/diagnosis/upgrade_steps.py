@@ -15,6 +15,7 @@ from shardlift.messages.remedy import quote_shell_argument
 from shardlift.messages.scripts import build_script
 from shardlift.model import EngineKind, Image, PlannedHop
 from shardlift.model.security_default import SECURITY
+from shardlift.model.values.addresses import bracket_ipv6
 from shardlift.planning.advice.host_commands import is_official_plugin
 from shardlift.planning.advice.system_indices import is_plugin_index_name
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
@@ -145,4 +146,4 @@ def _build_url(node: NodeEvidence) -> str:
     has_tls = any(settings.get(name) == "true" for name in _TLS_SETTINGS)
     is_disabled = settings.get("plugins.security.disabled") == "true" or settings.get(SECURITY) == "false"
     scheme = "https" if has_tls and not is_disabled else "http"
-    return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port if port.isdecimal() else 9200}"
+    return f"{scheme}://{bracket_ipv6(host)}:{port if port.isdecimal() else 9200}"

@@ -18,6 +18,7 @@ from shardlift.model.discovery import (
     SEED_SETTINGS,
     DiscoveryConfig,
 )
+from shardlift.model.values.addresses import bracket_ipv6
 
 _DEFAULT_PORTS = "9300-9399"
 _DEFAULT_SEED_COUNT = 6
@@ -114,7 +115,7 @@ def predict_reachability(
 
 
 def format_address(host: str, port: int | str) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return f"{bracket_ipv6(host)}:{port}"
 
 
 def parse_host(address: str) -> str:

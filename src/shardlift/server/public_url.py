@@ -5,6 +5,8 @@ import socket
 
 from starlette.requests import Request
 
+from shardlift.model.values.addresses import bracket_ipv6
+
 
 def get_public_url(request: Request) -> tuple[str, bool]:
     """Return the base URL for shared links, and whether it works only on this machine."""
@@ -15,7 +17,7 @@ def get_public_url(request: Request) -> tuple[str, bool]:
     if _is_loopback(base.hostname or "") and not _is_loopback(settings.host):
         host = socket.getfqdn() if settings.host in {"0.0.0.0", "::"} else settings.host  # noqa: S104  (only compared)
         port = (request.scope.get("server") or ("", base.port))[1]  # a tunnel may use a different port
-        base = base.replace(hostname=f"[{host}]" if ":" in host else host, port=port)
+        base = base.replace(hostname=bracket_ipv6(host), port=port)
     return str(base).rstrip("/"), _is_loopback(base.hostname or "")
 
 

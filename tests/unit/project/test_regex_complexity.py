@@ -29,7 +29,7 @@ EXEMPT = {
     "hosts/configuration/moved_settings.py": "a choice of the literal names of hosts",
     "hosts/relocation/node_certificates.py": "only the operator's configuration of a node",
     "hosts/ssh/ssh_config.py": "only the operator's ssh_config",
-    "planning/allocation/filters.py": "fnmatch makes the pattern; a test below tries it",
+    "model/values/names.py": "fnmatch makes the pattern; a test below tries it",
     "releases/removed_settings.py": "names from our own list, where each star stands between dots",
 }
 

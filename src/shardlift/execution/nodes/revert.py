@@ -16,6 +16,7 @@ from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.guards import StopGuard
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, RevertDriver
 from shardlift.model import EngineKind, NewHost, SubStep, Version
+from shardlift.model.values.addresses import bracket_ipv6
 
 _FIRST_STRICT_MAJOR = 8  # from this version, Elasticsearch refuses any older node in a cluster of newer ones
 _log = structlog.get_logger(__name__)
@@ -60,7 +61,7 @@ async def _is_member(ctx: StepContext) -> bool:
     members = await ctx.engine.fetch_members()
     if ctx.node.name in members or (host := ctx.plan.host) is None:
         return ctx.node.name in members
-    address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
+    address = f"{bracket_ipv6(host.address)}:"
     return any(member.address.startswith(address) for member in members.by_name.values())
 
 

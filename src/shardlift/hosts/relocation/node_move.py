@@ -43,6 +43,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Access, Finding, NewHost, Node
 from shardlift.model.discovery import HOSTS_FILE
+from shardlift.model.values.addresses import bracket_ipv6
 
 Files = dict[str, bytes]
 """A node's files that contain host names: its settings file and, if present, `HOSTS_FILE`."""
@@ -160,7 +161,7 @@ class NodeMove:
     async def fetch_footprint(self) -> Footprint:
         source_node = self.source_node
         queries = list[Row]()
-        address = f"[{source_node.address}]" if ":" in source_node.address else source_node.address
+        address = bracket_ipv6(source_node.address)
         for layer, file in get_certificate_files(self.settings).items():
             queries.append(
                 (

@@ -15,6 +15,7 @@ import asyncssh
 from shardlift.errors import DriverError
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
+from shardlift.model.values.addresses import bracket_ipv6
 
 # These values detect a host's power loss after 8 s.
 _KEEPALIVE_INTERVAL_S = 2
@@ -126,7 +127,7 @@ class ConnectionConfig:
     @property
     def location_suffix(self) -> str:
         """The resolved address as a suffix for error messages, such as " at 10.0.0.7:2222"."""
-        host = f"[{self.resolved.host}]" if ":" in self.resolved.host else self.resolved.host
+        host = bracket_ipv6(self.resolved.host)
         return f" at {host}:{self.resolved.port}" + (f" through {self.jump_host.host}" if self.jump_host else "")
 
     async def connect(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:

@@ -69,11 +69,16 @@ def format_host_port(url: str) -> str:
         port = parts.port or _PORTS.get(parts.scheme)
     except ValueError:
         raise InvalidValueError("this is not a URL", "write it as https://node-1:9200") from None
-    return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
+    return bracket_ipv6(host) + (f":{port}" if port else "")
+
+
+def bracket_ipv6(host: str) -> str:
+    """Return a host in the form that a colon can follow, with brackets around an IPv6 address."""
+    return f"[{host}]" if ":" in host else host
 
 
 def build_url(host: str, port: int, *, tls: bool = False) -> str:
-    return f"{'https' if tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
+    return f"{'https' if tls else 'http'}://{bracket_ipv6(host)}:{port}"
 
 
 def format_url_with_port(url: str) -> str:

@@ -5,8 +5,10 @@ belong to a different cluster or node.
 """
 
 import difflib
+import fnmatch
 import re
 from collections.abc import Sequence
+from functools import lru_cache
 
 from shardlift.model.values import normalize_keyword
 
@@ -52,17 +54,14 @@ def format_name_suggestion(typed: str, names: Sequence[str]) -> str:
 
 def is_wildcard_match(name: str, pattern: str) -> bool:
     """Return whether a name matches a pattern with `*` wildcards, as in the engines' node filters."""
-    first, *parts = pattern.split("*")
-    if not parts or len(name) < len(first) + len(parts[-1]):
-        return name == pattern
-    at = len(first)
-    end = len(name) - len(parts[-1])
-    for part in filter(None, parts[:-1]):
-        at = name.find(part, at, end)
-        if at < 0:
-            return False
-        at += len(part)
-    return name.startswith(first) and name.endswith(parts[-1])
+    if len(pattern) - pattern.count("*") > len(name):  # a long pattern is slow to compile, and any client can send one
+        return False
+    return _compile_wildcard(pattern).fullmatch(name) is not None
+
+
+@lru_cache(maxsize=4096)
+def _compile_wildcard(pattern: str) -> re.Pattern[str]:
+    return re.compile(fnmatch.translate(re.sub(r"[?[]", r"[\g<0>]", pattern)))  # fnmatch's `*` never backtracks
 
 
 def _delimit_words(name: str) -> str:

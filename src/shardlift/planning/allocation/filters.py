@@ -1,13 +1,12 @@
 """Cluster and index allocation filters, modeled on the engines' DiscoveryNodeFilters and FilterAllocationDecider."""
 
-import fnmatch
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Protocol
 
 from shardlift.model import EngineKind, ObservedNode, Version
+from shardlift.model.values.names import is_wildcard_match
 from shardlift.planning.allocation.limits import parse_list_setting
 
 _KINDS = ("require", "include", "exclude")
@@ -90,22 +89,10 @@ def is_filter_match(node: FilterableNode, key: str, values: tuple[str, ...], kin
         hits = [value == node.id for value in values]
     elif key in {"_ip", "_host_ip", "_publish_ip", "_host"}:
         host = node.address.rpartition(":")[0].strip("[]")
-        hit = any(
-            _compile_wildcard(value).fullmatch(address) is not None
-            for value in values
-            for address in (node.address, host)
-        )
+        hit = any(is_wildcard_match(address, value) for value in values for address in (node.address, host))
         # Host names are unknown here, so a filter on one never rejects a node. The engine also checks the moves.
         return hit or (key == "_host" and kind != "exclude" and any(re.search("[^0-9.:*]", value) for value in values))
     else:
         node_value = node.name if key in {"_name", "name"} else node.attributes.get(key)
-        hits = [
-            node_value is not None and _compile_wildcard(value).fullmatch(node_value) is not None for value in values
-        ]
+        hits = [node_value is not None and is_wildcard_match(node_value, value) for value in values]
     return all(hits) if kind == "require" else any(hits)
-
-
-@lru_cache(maxsize=4096)
-def _compile_wildcard(word: str) -> re.Pattern[str]:
-    """Compile a filter value to a regular expression. Only `*` is special, and matches any characters."""
-    return re.compile(fnmatch.translate(re.sub(r"[?[]", r"[\g<0>]", word)))  # fnmatch's `*` never backtracks
