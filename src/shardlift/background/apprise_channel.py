@@ -53,7 +53,7 @@ def _read_urls(setting: str) -> list[str]:
     if "://" in setting:
         return [setting]
     try:
-        lines = [line.strip() for line in decode_text(read_file_or_stdin(setting, _FIELD), "#").splitlines()]
+        lines = [line.strip() for line in decode_text(read_file_or_stdin(setting, _FIELD)).splitlines()]
     except ValueError as error:
         raise UsageError(
             f"the file in {_FIELD} cannot be read: {error}",

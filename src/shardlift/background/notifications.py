@@ -1,6 +1,7 @@
 """Notifications that a task has started, needs an operator, has stalled, has failed or has finished."""
 
 import asyncio
+import codecs
 import hashlib
 import hmac
 import json
@@ -19,7 +20,7 @@ import structlog
 from shardlift.background.apprise_channel import create_apprise_receivers, send_apprise_notification
 from shardlift.background.traces import is_tracing_enabled, send_trace
 from shardlift.config.settings import Settings
-from shardlift.config.text_files import decode_text, read_file_or_stdin
+from shardlift.config.text_files import read_file_or_stdin
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.messages.quoting import command
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
@@ -215,19 +216,16 @@ async def post_signed_request(settings: Settings, url: str, body: bytes, content
 def _read_signing_secret(file: str) -> bytes:
     """Read the webhook signing secret from a file.
 
-    A printable text secret is re-encoded as UTF-8. A binary secret is not re-encoded. Raises UsageError if the file
-    is unreadable or empty, because anyone can sign with an empty key.
+    The secret can be text or binary. Raises UsageError if the file is unreadable or empty, because anyone can sign with
+    an empty key. UTF-16 is also an error, because the receiver would expect a different key.
     """
     field = "SHARDLIFT_NOTIFY_SECRET_FILE"
-    content = read_file_or_stdin(file, field)
-    try:
-        text = decode_text(content)
-    except ValueError:
-        return content.strip()
-    visible = "".join(text.split())
-    if not visible.strip("\0"):  # HMAC pads its key with zeros
+    secret = read_file_or_stdin(file, field).removeprefix(codecs.BOM_UTF8).strip()
+    if not secret.strip(b"\0"):  # HMAC pads its key with zeros
         raise UsageError(f"{field} is an empty file: {file}", field=field, value=file, remedy="write a secret to it")
-    return (text.encode() if visible.isprintable() else content).strip()
+    if secret.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or secret.count(b"\0") > len(secret) / 3:
+        raise UsageError(f"{field} is a UTF-16 file: {file}", field=field, value=file, remedy="save the file as UTF-8")
+    return secret
 
 
 def _send_email(settings: Settings, content: Mapping[str, Any]) -> None:

@@ -24,10 +24,14 @@ def parse_environment_file(content: bytes) -> Mapping[str, str]:
     """Parse the variables of an EnvironmentFile. Like systemd, ignore other lines, such as those with `export`.
 
     A value consists of any number of quoted parts followed by an unquoted part, in which quotes are literal.
+    Only comments can be in another encoding than UTF-8. Raises ValueError otherwise.
     """
     variables: dict[str, str] = {}
-    for entry in _ENTRY.finditer(decode_text(content, "#")):
+    for entry in _ENTRY.finditer(decode_text(content, "replace")):
         name = (entry["name"] or "").strip()
+        if name and "\N{REPLACEMENT CHARACTER}" in entry[0]:
+            number = entry.string.count("\n", 0, entry.start("name")) + 1
+            raise ValueError(f"line {number} is not UTF-8")
         if entry["plain"] is not None and _NAME.fullmatch(name):
             quoted = "".join(map(_unquote, _PART.findall(entry["quoted"])))
             variables[name] = quoted + _UNQUOTED_ESCAPE.sub(r"\1", entry["plain"].rstrip())
@@ -38,7 +42,7 @@ def find_exported_variables(content: bytes) -> list[str]:
     """Return the names of variables declared with `export`, which systemd and `parse_environment_file` both ignore."""
     names = (
         (entry["name"] or "").split()
-        for entry in _ENTRY.finditer(decode_text(content, "#"))
+        for entry in _ENTRY.finditer(decode_text(content, "replace"))
         if entry["plain"] is not None
     )
     return [words[-1] for words in names if words[:-1] == ["export"] and _NAME.fullmatch(words[-1])]

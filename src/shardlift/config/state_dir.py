@@ -168,14 +168,12 @@ def _describe_lock_holder(state_dir: Path) -> str:
         return f"{state_dir} is being served by another process"
 
 
-def write_private_file(path: Path, text: str) -> None:
+def write_private_file(path: Path, content: str | bytes) -> None:
     """Write a file atomically and durably, with access restricted to the current user."""
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)
-    with os.fdopen(
-        os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE_MODE), "w", encoding="utf-8"
-    ) as sink:
-        sink.write(text)
+    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE_MODE), "wb") as sink:
+        sink.write(content.encode() if isinstance(content, str) else content)
         sink.flush()
         os.fsync(sink.fileno())
     rename_durably(new, path)

@@ -1,6 +1,6 @@
-"""Readers for text and secret files that handle byte order marks, UTF-16 and Latin-1 comments."""
+"""Readers for text and secret files. They must be UTF-8, with or without a byte order mark."""
 
-import codecs
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -9,43 +9,29 @@ lazy import tomllib
 from shardlift.errors import UsageError
 
 TEXT_MAX_BYTES = 1 << 20
-_BOM_ENCODINGS = {
-    codecs.BOM_UTF32_LE: "utf-32",  # must precede UTF-16, whose mark is a prefix of this one
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
+# UTF-16 without a byte order mark can be valid UTF-8. In that case, Cyrillic or Greek text has these instead of NUL.
+_CONTROL = re.compile(r"[\x01-\x08]")
 
 
-def decode_text(content: bytes, comment: str | None = None) -> str:
-    """Decode file content and strip its byte order mark. Raises ValueError with the first unreadable line.
+def decode_text(content: bytes, errors: str = "strict", first_line: int = 1) -> str:
+    """Decode UTF-8 and strip its byte order mark. Raises UnicodeError with the first unreadable line.
 
-    `comment` is the format's comment marker. Comments may be in any ASCII-compatible encoding.
+    Pass `errors="replace"` only if the caller rejects U+FFFD in the text that it uses.
     """
-    if encoding := "utf-8-sig" if content.startswith(codecs.BOM_UTF8) else detect_wide_encoding(content):
-        return _decode_bytes(content, encoding)
-    return "".join(
-        _decode_line(number, line, comment) for number, line in enumerate(content.splitlines(keepends=True), 1)
-    )
-
-
-def detect_wide_encoding(content: bytes) -> str | None:
-    """Return the codec for UTF-16 or UTF-32 text, or None for other content."""
-    for mark, encoding in _BOM_ENCODINGS.items():
-        if content.startswith(mark):
-            return encoding
-    if len(content) > 1 and any(content):  # after logrotate's copytruncate, a file can start with zeros
-        if not any(content[1::2]):
-            return "utf-16-le"
-        if not any(content[::2]):
-            return "utf-16-be"
-    return None
+    if b"\0" in content:
+        number = first_line + content.count(b"\n", 0, content.index(b"\0"))
+        raise UnicodeError(f"line {number} has a NUL byte, as in a UTF-16 or binary file")
+    try:
+        return content.decode("utf-8-sig", errors)
+    except UnicodeDecodeError as error:
+        number = first_line + error.object.count(b"\n", 0, error.start)
+        raise UnicodeError(f"line {number} is not UTF-8") from None
 
 
 def parse_toml(content: bytes) -> dict[str, Any]:
     """Parse the content of a TOML file. Raises ValueError if it is invalid."""
     try:
-        return tomllib.loads(decode_text(content, "#"))
+        return tomllib.loads(decode_text(content))
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
 
@@ -61,6 +47,13 @@ def parse_secret(content: bytes, file: str, field: str) -> str:
     if len(lines) != 1:
         state = f"has {len(lines)} lines, but a secret must be one line" if lines else "is empty"
         raise UsageError(f"{file} {state}", field=field, value=file, remedy="put only the secret in the file")
+    if _CONTROL.search(lines[0]):
+        raise UsageError(
+            f"the secret in {file} has control characters, as in a UTF-16 or binary file",
+            field=field,
+            value=file,
+            remedy="save the file as UTF-8",
+        )
     return lines[0]
 
 
@@ -84,22 +77,3 @@ def read_file_or_stdin(file: str | Path, field: str, size_max: int = TEXT_MAX_BY
             remedy="check that you specified the correct file",
         )
     return content
-
-
-def _decode_bytes(content: bytes, encoding: str) -> str:
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError:
-        raise ValueError(
-            f"it starts with a {encoding.removesuffix('-sig')} byte order mark, but the rest is in a different encoding"
-        ) from None
-
-
-def _decode_line(number: int, line: bytes, comment: str | None) -> str:
-    try:
-        return line.decode()
-    except UnicodeDecodeError:
-        text, marker, rest = line.partition(comment.encode()) if comment else (line, b"", b"")
-        if marker and text.isascii() and text.count(b'"') % 2 == 0:  # otherwise the marker may be inside a value
-            return (text + marker).decode() + rest.decode("latin-1")
-        raise ValueError(f"line {number} is not UTF-8") from None

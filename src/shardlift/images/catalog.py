@@ -5,7 +5,7 @@ import os
 import re
 import tomllib
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import cache
 from importlib import resources
@@ -13,6 +13,7 @@ from pathlib import Path
 
 import structlog
 from filelock import Timeout
+lazy import tomli_w
 
 from shardlift.config.state_dir import create_file_lock, is_safe_path_component, make_dirs, write_private_file
 from shardlift.config.text_files import decode_text, parse_toml
@@ -171,7 +172,7 @@ class ImageCatalog:
                     raise added.problems[0]
                 # A known image keeps its place and does not become the newest.
                 tables = {str(table.get("id")): table for table in added.tables} | {image.id: serialize_image(image)}
-                write_private_file(self._added_path, "\n".join(map(_format_toml, tables.values())))
+                write_private_file(self._added_path, tomli_w.dumps({"image": list(tables.values())}))
         except Timeout:
             raise BusyError(
                 f"another process has locked {self._added_path} for {_LOCK_TIMEOUT_S} s",
@@ -222,7 +223,7 @@ def back_up_added_images(images_path: Path) -> bytes:
 def restore_added_images(images_path: Path, added: bytes) -> None:
     """Restore the list of user-added images from a backup. The archives of newer images are not deleted."""
     if back_up_added_images(images_path) != added:
-        write_private_file(images_path / _ADDED, decode_text(added, "#"))
+        write_private_file(images_path / _ADDED, added)
 
 
 def _require_unique_name(image: Image, images: Iterable[Image]) -> None:
@@ -237,7 +238,7 @@ def _require_unique_name(image: Image, images: Iterable[Image]) -> None:
 
 
 def _parse_tables(content: bytes) -> list[dict[str, object]]:
-    tables = parse_toml(_SURROGATES.sub(_convert_escape, decode_text(content, "#")).encode()).get("image", [])
+    tables = parse_toml(_SURROGATES.sub(_convert_escape, decode_text(content)).encode()).get("image", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         raise ValueError("`image` is not a list of tables")
     return tables
@@ -250,9 +251,3 @@ def _convert_escape(match: re.Match[str]) -> str:
     """
     character = "\N{REPLACEMENT CHARACTER}" if match["lone"] else json.loads(f'"{match[0]}"')
     return match[0] if character == "\\" else f"\\U{ord(character):08x}"
-
-
-def _format_toml(table: Mapping[str, object]) -> str:
-    # A JSON string or number is also valid TOML, except that TOML requires an escaped DEL and forbids surrogate pairs.
-    lines = (f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in table.items())
-    return "[[image]]\n" + "\n".join(lines).replace("\x7f", "\\u007f") + "\n"

@@ -180,11 +180,11 @@ class Encryption:
 
     def _read_keys(self) -> list[bytes]:
         try:
-            text = decode_text(self.path.read_bytes(), "#")
+            text = decode_text(self.path.read_bytes(), "replace")  # a comment can be in any encoding
         except OSError as error:
             raise self._make_read_error(error.strerror or str(error)) from None
-        except ValueError:
-            raise self._make_read_error("it is not text") from None
+        except ValueError as error:
+            raise self._make_read_error(str(error)) from None
         lines = [line.strip() for line in text.splitlines()]
         lines = [line for line in lines if line and not line.startswith("#")]
         if not 0 < len(lines) <= _KEYS_MAX or not all(_LINE.fullmatch(line) for line in lines):

@@ -3,6 +3,7 @@
 import base64
 import re
 import ssl
+from contextlib import suppress
 from tempfile import NamedTemporaryFile
 
 from cryptography import x509
@@ -13,8 +14,6 @@ from shardlift.messages.quoting import command
 
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 #]+)-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)
 _DER = b"\x30"
-_PKCS12 = b"\x02\x01\x03"  # the PKCS#12 version field, right after the header
-_JAVA_KEYSTORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")  # JKS and JCEKS
 _SIGNED_DATA = bytes.fromhex("06092a864886f70d010702")  # the content type of PKCS#7, right after the header
 _TRUSTED = "TRUSTED CERTIFICATE"  # OpenSSL's format: a certificate, followed by its trusted and rejected uses
 _CERTIFICATE_LABELS = {"CERTIFICATE", "X509 CERTIFICATE", "PKCS7", "PKCS #7 SIGNED DATA", "CMS"}
@@ -26,15 +25,10 @@ def convert_to_pem(content: bytes, name: str = "FILE") -> str:
 
     `name`: the file name to use in a suggested conversion command.
     """
-    try:
-        text = decode_text(content)
-    except ValueError:  # PEM blocks are ASCII, and the rest is ignored
-        text = content.decode("latin-1")
-    blocks = [_normalize_block(*match.groups()) for match in _BLOCK.finditer(text)]
-    if not blocks and content.startswith(_DER):  # `openssl s_client -showcerts` output can also start with this byte
+    if content.startswith(_DER) and b"-----BEGIN " not in content:  # the text around PEM can also start with this byte
         return _convert_der(content, name)
-    if content.startswith(_JAVA_KEYSTORES):
-        raise ValueError("it is a Java keystore, so you must export the certificate with keytool")
+    text = decode_text(content, "replace")  # PEM blocks are ASCII, and the rest is ignored
+    blocks = [_normalize_block(*match.groups()) for match in _BLOCK.finditer(text)]
     if not blocks:
         raise ValueError("it has no -----BEGIN CERTIFICATE----- line")
     return "".join(blocks)
@@ -86,7 +80,7 @@ def load_pem_cert_chain(context: ssl.SSLContext, pem: str, key: str = "") -> Non
 
 
 def _normalize_block(kind: str, body: str) -> str:
-    body = body.replace("\\r", "").replace("\\n", "\n")  # copied from JSON or an environment file
+    body = body.replace("\\r", "").replace("\\n", "\n")  # the API stores PEM as sent, also with JSON's escapes
     if "Proc-Type:" in body:  # the headers of an encrypted key
         lines = [line.strip() for line in body.strip().splitlines()]
     else:
@@ -96,7 +90,7 @@ def _normalize_block(kind: str, body: str) -> str:
         except ValueError:
             raise ValueError(f"its {kind} block is not valid base64") from None
         if kind in _CERTIFICATE_LABELS:
-            if _SIGNED_DATA in der[:20]:  # some CAs label a PKCS#7 chain as a certificate
+            if _SIGNED_DATA in der[:20]:  # the web UI labels every DER file as a certificate
                 return "".join(map(_encode_pem, pkcs7.load_der_pkcs7_certificates(der)))
             kind = "CERTIFICATE"
         lines = [encoded[at : at + _LINE_LENGTH] for at in range(0, len(encoded), _LINE_LENGTH)]
@@ -104,16 +98,12 @@ def _normalize_block(kind: str, body: str) -> str:
 
 
 def _convert_der(content: bytes, name: str) -> str:
-    try:
+    with suppress(ValueError):
         return _encode_pem(x509.load_der_x509_certificate(content))
-    except ValueError:
-        if _PKCS12 in content[:8]:
-            convert = command("openssl pkcs12 -in {} -nodes -out {}", name, f"{name}.pem")
-            raise ValueError(f"it is PKCS#12; convert it with `{convert}`") from None
-    try:
+    with suppress(ValueError):
         return "".join(map(_encode_pem, pkcs7.load_der_pkcs7_certificates(content)))
-    except ValueError:
-        raise ValueError("it is binary, but not a certificate") from None
+    convert = command("openssl pkcs12 -in {} -nodes -out {}", name, f"{name}.pem")
+    raise ValueError(f"it is not PEM, DER or PKCS#7; if it is PKCS#12, convert it with `{convert}`")
 
 
 def _encode_pem(certificate: x509.Certificate) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shardlift.errors import DriverError
+from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent
 from shardlift.hosts.ssh.scripts import load_script, remove_script_state, run_script
 from shardlift.processes.subprocesses import ProgramResult
@@ -103,13 +103,18 @@ async def test_script_with_bom_and_crlf_runs(tmp_path: Path) -> None:
     assert (await run_local_script(load_script(str(file)).decode())).output == "ready"
 
 
-@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
-def test_script_line_endings_are_normalized(tmp_path: Path, end: str) -> None:
-    file = tmp_path / "patch.sh"
-    file.write_bytes(f"#!/bin/sh{end}echo ready{end}".encode())
-    assert load_script(str(file)) == b"#!/bin/sh\necho ready\n"
-    file.write_bytes(b"#!/bin/sh\ntr -d '\r'\n")
-    assert load_script(str(file)) == file.read_bytes(), "this carriage return is intentional"
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (b"#!/bin/sh\recho ready\r", "CR that is not part of a CRLF"),
+        (b"#!/bin/sh\ntr -d '\r'\n", "CR that is not part of a CRLF"),
+        ("echo ready".encode("utf-16-le"), "UTF-16"),
+    ],
+)
+def test_script_that_could_be_misread_is_rejected(tmp_path: Path, content: bytes, problem: str) -> None:
+    (file := tmp_path / "patch.sh").write_bytes(content)
+    with pytest.raises(UsageError, match=problem):
+        load_script(str(file))
 
 
 async def test_missing_home_directory_raises_error(monkeypatch: pytest.MonkeyPatch, wording) -> None:

@@ -237,7 +237,7 @@ def test_verify_command_reads_rotated_files(
 
 
 @pytest.mark.slow
-def test_verify_command_detects_encoding_and_compression_from_content(shardlift, fast_home: Path) -> None:
+def test_verify_command_reads_compressed_utf8_only(shardlift, fast_home: Path) -> None:
     text, file = "\r\n".join(asyncio.run(_create_sample_export(fast_home))), fast_home / "AUDIT.GZ"
 
     def verify(content: bytes) -> tuple[int, int | str]:
@@ -245,11 +245,13 @@ def test_verify_command_detects_encoding_and_compression_from_content(shardlift,
         code, result, _ = shardlift("audit", "verify", str(file), "--json")
         return code, result.get("records") or result["field"]
 
-    for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
-        assert verify(text.encode(encoding)) == (0, 9), encoding
+    assert verify(text.encode("utf-8-sig")) == (0, 9)
+    assert verify("cron: für Köln\n".encode("latin-1") + text.encode()) == (0, 9)
+    for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32"):
+        assert verify(text.encode(encoding)) == (2, "FILE"), encoding
     assert verify(bytes(100) + text.encode()) == (0, 9)
     for module in (gzip, bz2, lzma):
-        packed = module.compress(text.encode("utf-16"))
+        packed = module.compress(text.encode())
         assert verify(packed) == (0, 9), module
         assert verify(packed[:-20]) == verify(packed[:10] + b"\xff" * 99) == (2, "FILE"), module
-    assert verify(b"\x28\xb5\x2f\xfd" + bytes(20)) == (2, "FILE")  # zstd
+    assert verify(b"\x28\xb5\x2f\xfd" + bytes(20)) == (2, "FILE")  # corrupt zstd

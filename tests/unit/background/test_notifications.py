@@ -102,15 +102,13 @@ async def test_notification_is_delivered_once_across_restarts(fast_home: Path, r
 @pytest.mark.parametrize(
     ("saved", "key"),
     [
-        ("secret\r\n".encode("utf-16"), b"secret"),  # `echo secret > file` in Windows PowerShell
-        ("\ufeffsecret\n".encode("utf-16-be"), b"secret"),
         ("secret\r\n".encode("utf-8-sig"), b"secret"),
         (b"two\nlines\n", b"two\nlines"),
         (b"\x80\x01any bytes\n", b"\x80\x01any bytes"),
-        (b"\xff\xfe\x01\x00\x02\x00", b"\xff\xfe\x01\x00\x02\x00"),
+        (b"\x80\x00any bytes", b"\x80\x00any bytes"),
     ],
 )
-async def test_signing_secret_is_independent_of_file_encoding(
+async def test_signing_secret_omits_byte_order_mark_and_white_space(
     fast_home: Path, receiver: str, saved: bytes, key: bytes
 ) -> None:
     (fast_home / "secret").write_bytes(saved)
@@ -121,8 +119,11 @@ async def test_signing_secret_is_independent_of_file_encoding(
     assert WebhookReceiver.got[-1][1] == f"sha256={hmac.new(key, b'{}', hashlib.sha256).hexdigest()}"
 
 
-@pytest.mark.parametrize("saved", [b"", b" \n", "".encode("utf-8-sig"), "\r\n".encode("utf-16"), bytes(33)])
-async def test_nothing_is_signed_with_empty_secret(fast_home: Path, receiver: str, saved: bytes) -> None:
+@pytest.mark.parametrize(
+    "saved",
+    [b"", b" \n", "".encode("utf-8-sig"), bytes(33), *map("secret\r\n".encode, ("utf-16", "utf-16-le", "utf-16-be"))],
+)
+async def test_nothing_is_signed_with_empty_or_utf16_secret(fast_home: Path, receiver: str, saved: bytes) -> None:
     (fast_home / "secret").write_bytes(saved)
     settings = Settings(home=fast_home, notify_secret_file=str(fast_home / "secret"))
     with pytest.raises(UsageError) as raised:

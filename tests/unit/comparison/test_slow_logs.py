@@ -7,7 +7,9 @@ import bz2
 import gzip
 import json
 import lzma
+import os
 import tracemalloc
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -148,19 +150,40 @@ def test_memory_use_does_not_grow_with_log_size(tmp_path: Path) -> None:
     assert measure_peak_bytes(4000) < 1.2 * measure_peak_bytes(1100)
 
 
-@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lzma.compress])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-def test_common_encodings_and_gzip_are_supported(tmp_path: Path, encoding: str, pack) -> None:
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lzma.compress, zstd.compress])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_compressed_file_with_crlf_is_read(tmp_path: Path, encoding: str, pack) -> None:
     (file := tmp_path / "log").write_bytes(pack("\r\n".join(ENTRIES[:2]).encode(encoding)))
     assert read_query_file(file) == {"queries": "\n".join(ENTRIES[:2])}
 
 
+def test_compressed_pipe_is_read() -> None:
+    reader, writer = os.pipe()
+    os.write(writer, gzip.compress(b"GET _count\n"))
+    os.close(writer)
+    with os.fdopen(reader):
+        assert read_query_file(Path(f"/dev/fd/{reader}")) == {"queries": "GET _count"}
+
+
+@pytest.mark.parametrize("count", [100, (4 << 20) - 10, 5 << 20])
+def test_zeros_from_log_rotation_are_ignored(tmp_path: Path, count: int) -> None:
+    (file := tmp_path / "log").write_bytes(bytes(count) + ENTRIES[0].encode())
+    assert read_query_file(file) == {"queries": ENTRIES[0]}
+
+
 @pytest.mark.parametrize(
     ("content", "problem"),
-    [(gzip.compress(b"GET _count")[:-9], "compressed data is corrupt"), (b"GET _count\n" * 70_000, "more than 700")],
-    ids=["damaged", "large"],
+    [
+        pytest.param(gzip.compress(b"GET _count")[:-9], "decompression failed", id="damaged"),
+        pytest.param(b"GET _count\n" * 70_000, "more than 700", id="large"),
+        pytest.param("GET _count\nGET _count?q=Größe".encode("cp1252"), "line 2 is not UTF-8", id="cp1252"),
+        *(
+            pytest.param("GET _count".encode(encoding), "line 1 has a NUL byte, as in a UTF-16", id=encoding)
+            for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")
+        ),
+    ],
 )
-def test_corrupt_or_oversized_file_is_rejected(tmp_path: Path, content: bytes, problem: str) -> None:
+def test_unreadable_or_oversized_file_is_rejected(tmp_path: Path, content: bytes, problem: str) -> None:
     (file := tmp_path / "queries").write_bytes(content)
     with pytest.raises(UsageError, match=problem):
         read_query_file(file)

@@ -1,11 +1,9 @@
 """Tests that every part of a query file entry is used, gets a note, or makes the entry "not compared"."""
 
 import json
-from pathlib import Path
 
 import pytest
 
-from shardlift.cli.options.query_file import read_query_file
 from shardlift.comparison.index_selection import IndexCatalog
 from shardlift.comparison.parsers.entries import HARMLESS, Skip, UnusedPart
 from shardlift.comparison.parsers.query_file import QueryFile
@@ -132,20 +130,10 @@ def test_fully_used_entry_gets_no_note(text: str, path: str) -> None:
 
 
 @pytest.mark.parametrize("entry", [CURL, LOGGED], ids=["curl", "slow log"])
-@pytest.mark.parametrize(
-    ("encoding", "word"), [("gbk", "椅子"), ("gbk", "书"), ("cp1251", "стул"), ("cp1251", "я"), ("shift_jis", "イス")]
-)
-def test_search_in_unknown_encoding_is_not_compared(tmp_path: Path, entry: str, encoding: str, word: str) -> None:
-    text = f"{entry.replace('BODY', BODY.replace('chair', word))}\n# {word}\nGET shop/_count"
-    (path := tmp_path / "queries").write_bytes(text.encode(encoding))
-    file = QueryFile.from_text(read_query_file(path)["queries"])
+def test_search_with_replacement_character_is_not_compared(entry: str) -> None:
+    body = BODY.replace("chair", "\N{REPLACEMENT CHARACTER}")
+    file = QueryFile.from_text(f"{entry.replace('BODY', body)}\n# \N{REPLACEMENT CHARACTER}\nGET shop/_count")
     assert ([query.line for query in file.queries], file.skipped) == ([3], [(1, Skip.ENCODING)])
-
-
-def test_assumed_encoding_is_reported_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    text = "GET a/_count?q=Größe\nGET a/_count?q=été"
-    (path := tmp_path / "queries").write_bytes(text.encode("cp1252"))
-    assert (read_query_file(path)["queries"], capsys.readouterr().err.count("Windows-1252")) == (text, 1)
 
 
 @pytest.mark.parametrize(

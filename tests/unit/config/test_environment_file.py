@@ -34,3 +34,11 @@ def test_environment_file_parsing_matches_systemd(line: str, value: str | None) 
     if "\\\n" not in line:  # systemd treats this as a line continuation
         assert parse_environment_file(windows).get("A") == value
         assert parse_environment_file(windows)["B"] == "2"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "problem"), [("latin-1", "line 2 is not UTF-8"), ("utf-16", "UTF-16"), ("utf-16-le", "UTF-16")]
+)
+def test_value_that_is_not_utf8_is_rejected(encoding: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        parse_environment_file("# für Köln\nA=p#ü\n".encode(encoding))

@@ -1,4 +1,4 @@
-"""Tests for reading text, secret and certificate files in the encodings and formats that common tools write."""
+"""Tests for reading text, secret and certificate files in the formats that common tools write."""
 
 import base64
 import codecs
@@ -38,15 +38,10 @@ API_KEY_RESPONSE = {"id": "id1", "name": "shardlift", "api_key": "key1"}
         f"{PASSWORD}\n".encode(),
         f"  {PASSWORD} \r\n\r\n".encode(),
         f"{PASSWORD}\r\n".encode("utf-8-sig"),
-        f"{PASSWORD}\r\n".encode("utf-16"),
-        codecs.BOM_UTF16_BE + PASSWORD.encode("utf-16-be"),
-        f"{PASSWORD}\r\n".encode("utf-32"),
-        b"g\0e\0h\0\r\0\n\0",
-        b"\0g\0e\0h",
     ],
 )
-def test_secret_is_decoded_from_all_unicode_encodings(saved: bytes) -> None:
-    assert parse_secret(saved, "pw.txt", "--password-file") in (PASSWORD, "geh")
+def test_secret_is_read_without_byte_order_mark_and_white_space(saved: bytes) -> None:
+    assert parse_secret(saved, "pw.txt", "--password-file") == PASSWORD
 
 
 @pytest.mark.parametrize(
@@ -58,6 +53,9 @@ def test_secret_is_decoded_from_all_unicode_encodings(saved: bytes) -> None:
         pytest.param(b"geheim\nfor production\n", id="two-lines"),
         pytest.param("geheim-ü".encode("latin-1"), id="latin-1"),
         pytest.param(codecs.BOM_UTF8 + b"geheim\xfc", id="wrong-bom"),
+        pytest.param("geheim\r\n".encode("utf-16"), id="utf-16"),
+        pytest.param("geheim".encode("utf-16-le"), id="utf-16-without-bom"),
+        pytest.param("пароль".encode("utf-16-le"), id="utf-16-without-bom-or-nul"),
     ],
 )
 def test_invalid_secret_file_error_does_not_leak_content(saved: bytes, wording) -> None:
@@ -67,13 +65,10 @@ def test_invalid_secret_file_error_does_not_leak_content(saved: bytes, wording) 
     assert "geheim" not in str(error.value.as_dict())
 
 
-def test_non_utf8_text_is_allowed_only_in_comments(wording) -> None:
-    text = "# für Köln\nport = 1 # größer\n"
-    assert decode_text(text.encode("latin-1"), "#") == text
-    for invalid in ('name = "Köln"\n', 'name = "#Köln"\n', "größe = 1 # ok\n"):
-        with pytest.raises(ValueError, match="UTF-8") as raised:
-            decode_text(("ok = 1\n" + invalid).encode("latin-1"), "#")
-        assert str(raised.value) == wording(name="line 2")
+@pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8])
+def test_decoding_error_gives_line_number(mark: bytes) -> None:
+    with pytest.raises(ValueError, match="line 2 is not UTF-8"):
+        decode_text(mark + "ok = 1\nü = 2\n".encode("latin-1"))
 
 
 def _build_authorization(**given: str) -> str:
@@ -88,9 +83,6 @@ def _build_authorization(**given: str) -> str:
     [
         ENCODED,
         "id1:key1",
-        f"ApiKey {ENCODED}\n",
-        f"Authorization: ApiKey {ENCODED}",
-        f'"{ENCODED}"',
         json.dumps(API_KEY_RESPONSE | {"encoded": ENCODED}, indent=2),
         json.dumps(API_KEY_RESPONSE),
     ],
@@ -100,21 +92,20 @@ def test_api_key_is_read_in_all_elasticsearch_formats(tmp_path: Path, saved: str
     assert _build_authorization(api_key_file=str(tmp_path / "key")) == f"ApiKey {ENCODED}"
 
 
-@pytest.mark.parametrize(
-    "saved",
-    [
-        "abc.def",
-        "Bearer abc.def\r\n",
-        '{"access_token": "abc.def", "type": "Bearer"}',
-        '{"created": true, "token": {"name": "t1", "value": "abc.def"}}',
-    ],
-)
-def test_token_is_read_in_all_elasticsearch_formats(tmp_path: Path, saved: str) -> None:
-    (tmp_path / "token").write_text(saved)
+def test_token_is_read_from_windows_file(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("abc.def\r\n", "utf-8-sig")
     assert _build_authorization(token_file=str(tmp_path / "token")) == "Bearer abc.def"
 
 
-@pytest.mark.parametrize("saved", ["{}", "a key", "schlüssel", '{"encoded": 7}'])
+@pytest.mark.parametrize("saved", ["Bearer abc.def", '"abc.def"', '{"access_token":"abc.def"}'])
+def test_token_with_other_text_is_rejected(tmp_path: Path, saved: str, wording) -> None:
+    (tmp_path / "token").write_text(saved)
+    with pytest.raises(UsageError) as raised:
+        _build_authorization(token_file=str(tmp_path / "token"))
+    assert raised.value.message == wording
+
+
+@pytest.mark.parametrize("saved", ["{}", "a key", "ApiKey YTpi", '"YTpi"', "schlüssel", '{"encoded": 7}'])
 def test_invalid_api_key_is_rejected(tmp_path: Path, saved: str, wording) -> None:
     (tmp_path / "key").write_text(saved)
     with pytest.raises(UsageError) as raised:
@@ -172,7 +163,7 @@ def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, ca: Cer
         "the output of openssl": f"0 s:CN = test authority\n{pem}".encode(),
         "a comment before it": f"# CA der Firma Müller\n{pem}".encode(),
         "a comment in Latin-1": f"# CA der Firma Müller\n{pem}".encode("latin-1"),
-        "Windows": pem.replace("\n", "\r\n").encode("utf-16"),
+        "Windows": pem.replace("\n", "\r\n").encode("utf-8-sig"),
         "spaces": pem.replace("\n", " \n  ").encode(),
         "DER": certificate.public_bytes(Encoding.DER),
         "PKCS#7": pkcs7.serialize_certificates([certificate], Encoding.DER),
@@ -220,7 +211,7 @@ def test_server_accepts_concatenated_pem_files_from_windows(ca: CertificateAutho
     files = ca.issue_certificate()
     joined = files.cert.read_text().rstrip("\n") + ca.file.read_text()
     files.cert.write_text(joined.replace("\n", "\r\n"), "utf-8-sig")
-    files.key.write_text(files.key.read_text(), "utf-16")
+    files.key.write_text(files.key.read_text(), "utf-8-sig")
     assert validate_tls_files(files, "127.0.0.1", NOW) == ()
     assert isinstance(create_server_tls_context(files), ssl.SSLContext)
 
@@ -232,11 +223,17 @@ def test_unusable_ca_file_is_explained(ca: CertificateAuthority, wording) -> Non
         with pytest.raises(UsageError) as raised:
             create_tls_context(Access(("https://node:9200",), ca_pem=content))
         assert raised.value.message == wording
-    with pytest.raises(ValueError, match="Java keystore"):
-        convert_to_pem(bytes.fromhex("feedfeed00000002"))
+    with pytest.raises(ValueError, match="binary file"):
+        convert_to_pem(bytes.fromhex("feedfeed00000002"))  # a Java keystore
 
 
-@pytest.mark.parametrize("content", [b"", b'""', b"id1:\n", b":", b'{"encoded": ""}', b'{"id": "id1", "api_key": ""}'])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_ca_bundle_with_appended_utf16_is_rejected(ca: CertificateAuthority, encoding: str) -> None:
+    with pytest.raises(ValueError, match="UTF-16"):
+        convert_to_pem(ca.file.read_bytes() + ca.file.read_text().encode(encoding))
+
+
+@pytest.mark.parametrize("content", [b"", b"id1:\n", b":", b'{"encoded": ""}', b'{"id": "id1", "api_key": ""}'])
 def test_empty_api_key_is_rejected(content: bytes) -> None:
     with pytest.raises(UsageError, match="is empty"):
         parse_api_key(content, "key.txt", "--api-key-file")

@@ -28,7 +28,7 @@ async def _read_options(file: Path, directory: Path) -> dict[str, object]:
         f"# für Köln\n{PLAIN}".encode("latin-1"),
         PLAIN.replace("\n", "\r\n").encode("utf-8-sig"),
         PLAIN.replace("  ", "\t").replace("User ops", 'User "ops" # "us"').encode(),
-        PLAIN.encode("utf-16"),
+        PLAIN.replace("2222", "2222 # für uns").encode("latin-1"),
     ],
 )
 async def test_config_parses_the_same_in_all_syntaxes_and_encodings(tmp_path: Path, saved: bytes) -> None:
@@ -42,6 +42,13 @@ async def test_config_parses_the_same_in_all_syntaxes_and_encodings(tmp_path: Pa
     file.write_text(f"Include {tmp_path}/parts/*.conf # all nodes\n")
     assert await _read_options(file, tmp_path / "copies") == expected
     assert file.read_text().startswith("Include"), "the user's files are not modified"
+
+
+@pytest.mark.parametrize(("encoding", "problem"), [("latin-1", "line 2 is not UTF-8"), ("utf-16-le", "UTF-16")])
+def test_option_that_is_not_utf8_is_rejected(tmp_path: Path, encoding: str, problem: str) -> None:
+    (file := tmp_path / "config").write_text("Port 22\nUser jürgen\n", encoding)
+    with pytest.raises(ValueError, match=problem):
+        convert_for_asyncssh(str(file), tmp_path / "copies")
 
 
 async def test_compatible_config_file_is_not_copied(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ import typer
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
-from shardlift.cli.options.log_files import open_log_file
-from shardlift.config.text_files import TEXT_MAX_BYTES
+from shardlift.cli.options.log_files import read_log_lines
+from shardlift.config.text_files import TEXT_MAX_BYTES, decode_text
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
 from shardlift.model.audit import CLUSTER_NAMING_ACTIONS
@@ -113,11 +113,15 @@ def verify(
 def _read_lines(files: Sequence[Path]) -> Iterator[str]:
     for file in files:
         try:
-            with open_log_file(file, "utf-8") as source:
-                while line := source.readline(TEXT_MAX_BYTES):
-                    if len(line) == TEXT_MAX_BYTES:
-                        raise OSError(f"it has a line longer than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
-                    yield line
+            for number, line in enumerate(read_log_lines(file, TEXT_MAX_BYTES), 1):
+                if len(line) == TEXT_MAX_BYTES:
+                    raise OSError(f"line {number} is longer than {TEXT_MAX_BYTES} bytes")  # noqa: TRY301
+                # Other programs write to syslog in any encoding. A replaced byte in a record fails its digest.
+                yield decode_text(line, "replace", number)
+        except UnicodeError as error:
+            raise UsageError(
+                f"cannot read {file}: {error}", field="FILE", value=str(file), remedy="save the file as UTF-8"
+            ) from None
         except OSError as error:
             raise UsageError(
                 f"cannot read {file}: {error.strerror or error}",

@@ -1,4 +1,4 @@
-"""Parsing of API keys and tokens as the engines issue them: bare, with a scheme prefix, or in a JSON response."""
+"""Parsing of API keys and tokens from files and environment variables."""
 
 import base64
 import json
@@ -8,7 +8,6 @@ from typing import Any
 from shardlift.config.text_files import decode_text, parse_secret
 from shardlift.errors import UsageError
 
-_SCHEME_PREFIX = re.compile(r"(?:authorization: *)?(?:apikey|bearer) +", re.IGNORECASE)
 _HEADER_SAFE = re.compile(r"[!-~]+")  # valid header characters, excluding spaces
 
 
@@ -16,7 +15,7 @@ def parse_api_key(content: bytes, file: str, field: str) -> str:
     """Return the encoded API key. `content` can also be the response of `POST /_security/api_key`, or `id:api_key`."""
     response = _parse_json_object(content, file, field)
     if response is None:
-        key = _parse_plain_secret(content, file, field)
+        key = parse_bearer_token(content, file, field)
     elif isinstance(response.get("encoded"), str):
         return _validate_header_value(response["encoded"], file, field)
     elif {"id", "api_key"} <= response.keys():
@@ -29,15 +28,11 @@ def parse_api_key(content: bytes, file: str, field: str) -> str:
 
 
 def parse_bearer_token(content: bytes, file: str, field: str) -> str:
-    """Return the bearer token. `content` can also be the JSON response of the request that created it."""
-    response = _parse_json_object(content, file, field)
-    if response is None:
-        return _parse_plain_secret(content, file, field)
-    inner = response.get("token")
-    token = response.get("access_token") or (inner.get("value") if isinstance(inner, dict) else inner)
-    if not isinstance(token, str):
-        raise _make_secret_error(file, field, "it is JSON without `access_token` or `token`")
-    return _validate_header_value(token, file, field)
+    """Return a token, which must have no quotes and no `Bearer` prefix."""
+    secret = parse_secret(content, file, field)
+    if secret.startswith(("{", '"', "'")):
+        raise _make_secret_error(file, field, "it is JSON or in quotes")
+    return _validate_header_value(secret, file, field)
 
 
 def _parse_json_object(content: bytes, file: str, field: str) -> dict[str, Any] | None:
@@ -52,11 +47,6 @@ def _parse_json_object(content: bytes, file: str, field: str) -> dict[str, Any] 
     except RecursionError:  # JSON, but too deeply nested to be an engine response
         return {}
     return parsed if isinstance(parsed, dict) else None
-
-
-def _parse_plain_secret(content: bytes, file: str, field: str) -> str:
-    secret = _SCHEME_PREFIX.sub("", parse_secret(content, file, field).strip("\"'"), count=1).strip("\"'")
-    return _validate_header_value(secret, file, field)
 
 
 def _validate_header_value(text: str, file: str, field: str) -> str:

@@ -36,34 +36,23 @@ tail -c 2000 "$1/output" 2>/dev/null
 
 
 def load_script(file: str) -> bytes:
-    """Read a script, convert its line endings to LF and remove any byte order mark. Raises UsageError if invalid."""
+    """Read a script, convert CRLF to LF and remove any byte order mark. Raises UsageError if invalid."""
     content = read_file_or_stdin(file, "script")
     try:
-        text = _normalize_newlines(decode_text(content, "#"))
+        text = decode_text(content).replace("\r\n", "\n")
     except ValueError as error:
         text, cause = "", str(error)
     else:
-        cause = "it is empty" if not text.strip() else "it is a binary file" if "\0" in text else ""
+        cause = "it is empty" if not text.strip() else "it has a CR that is not part of a CRLF" if "\r" in text else ""
     if cause:
         raise UsageError(
             f"{file} is not a script that hosts can run: {cause}",
             field="script",
             value=file,
-            remedy="specify a text file; its first line can name an interpreter, such as #!/bin/bash",
+            remedy="specify a UTF-8 text file with LF or CRLF line endings; its first line can name an interpreter, "
+            "such as #!/bin/bash",
         )
     return text.encode()
-
-
-def _normalize_newlines(text: str) -> str:
-    """Convert line endings to LF.
-
-    A CR without an LF is converted only if the first line ends with one. In any other script it is kept, because it may
-    be a literal character that the script prints.
-    """
-    first = text.partition("\n")[0].rstrip("\r")
-    *lines, last = text.split("\n")
-    plain = "\n".join([*(line.rstrip("\r") for line in lines), last])
-    return plain.replace("\r", "\n") if "\r" in first or not lines else plain
 
 
 async def run_script(

@@ -28,11 +28,14 @@ def convert_for_asyncssh(file: str, temp_dir: Path, depth: int = 0) -> str:
 
     If `file` needs conversion, an equivalent copy is written to `<temp_dir>/<absolute path of file>`. Removing
     `temp_dir` from an error message therefore gives the original path. Raises OSError or ValueError for a file that
-    OpenSSH could not read either.
+    is unreadable or not UTF-8.
     """
     content = Path(file).expanduser().read_bytes()
-    lines = decode_text(content, "#").splitlines()
+    lines = decode_text(content, "replace").splitlines()
     converted = [_convert_line(line, temp_dir, depth) for line in lines]
+    for number, line in enumerate(converted, 1):
+        if "\N{REPLACEMENT CHARACTER}" in line.partition("#")[0]:  # a comment can be in any encoding
+            raise ValueError(f"line {number} is not UTF-8")
     if converted == lines and content.isascii():
         return file
     copy = temp_dir / Path(file).expanduser().absolute().relative_to("/")

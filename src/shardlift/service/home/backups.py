@@ -17,6 +17,7 @@ from typing import IO, Any
 
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import hold_server_lock, load_state_dir_id, prepare_state_dir, write_private_file
+from shardlift.config.text_files import decode_text
 from shardlift.errors import UsageError
 from shardlift.messages.remedy import advise
 from shardlift.service.startup import import_postgresql
@@ -97,7 +98,7 @@ def create_backup(settings: Settings) -> tuple[IO[bytes], int]:
         file = TemporaryFile(dir=settings.home)  # noqa: SIM115  # the caller closes it
         with tarfile.open(fileobj=file, mode="w:") as archive:
             archive.add(copy, _DATABASE)
-            _add_text_file(archive, _KEY, settings.master_key_path.read_text("ascii"))
+            _add_text_file(archive, _KEY, decode_text(settings.master_key_path.read_bytes(), "replace"))
             _add_text_file(archive, _ID, load_state_dir_id(settings.home))
             if settings.credentials_path.exists():
                 _add_text_file(archive, _PROFILE, settings.credentials_path.read_text("utf-8"))

@@ -1,13 +1,13 @@
 """The CLI profile: `credentials.toml` in the state directory, which holds the first project's access key."""
 
 import asyncio
-import json
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
+lazy import tomli_w
 
 from shardlift.config.state_dir import write_private_file
 from shardlift.config.text_files import parse_toml
@@ -51,8 +51,7 @@ def load_profile(path: Path) -> Credentials | None:
 
 def write_credentials(path: Path, credentials: Credentials) -> None:
     """Write the profile atomically, readable only by its owner."""
-    lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in asdict(credentials).items()]
-    write_private_file(path, "\n".join(["[default]", *lines, ""]))
+    write_private_file(path, tomli_w.dumps({"default": asdict(credentials)}))
 
 
 async def ensure_first_project(service: Service, url: str) -> None:

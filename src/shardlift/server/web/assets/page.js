@@ -198,9 +198,16 @@ document.addEventListener("change", async (event) => { // load the selected file
   const [file] = event.target.dataset.into ? event.target.files : [];
   if (!file) return;
   const bytes = new Uint8Array(await file.arrayBuffer());
-  const text = new TextDecoder(bytes[0] === 0xff ? "utf-16le" : "utf-8").decode(bytes);
-  const der = () => `-----BEGIN CERTIFICATE-----\n${btoa(String.fromCharCode(...bytes))}\n-----END CERTIFICATE-----\n`;
-  document.getElementById(event.target.dataset.into).value = bytes[0] === 0x30 && !text.includes("-----") ? der() : text;
+  const field = document.getElementById(event.target.dataset.into);
+  const isDer = bytes[0] === 0x30 && bytes[1] >= 0x80; // not the character 0, followed by text
+  const text = isDer
+    ? `-----BEGIN CERTIFICATE-----\n${btoa(String.fromCharCode(...bytes))}\n-----END CERTIFICATE-----\n`
+    : new TextDecoder().decode(bytes); // the server does not use a query or a PEM block with U+FFFD
+  const isText = !text.includes("\0");
+  field.value = isText ? text : "";
+  event.target.setCustomValidity(isText ? "" : `${file.name} has a NUL byte, as in a UTF-16 or binary file. Save it as UTF-8.`);
+  event.target.reportValidity();
+  field.addEventListener("input", () => event.target.setCustomValidity(""), { once: true });
 });
 
 localTimes(document);
