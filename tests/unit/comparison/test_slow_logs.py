@@ -165,9 +165,8 @@ def test_compressed_pipe_is_read() -> None:
         assert read_query_file(Path(f"/dev/fd/{reader}")) == {"queries": "GET _count"}
 
 
-@pytest.mark.parametrize("count", [100, (4 << 20) - 10, 5 << 20])
-def test_zeros_from_log_rotation_are_ignored(tmp_path: Path, count: int) -> None:
-    (file := tmp_path / "log").write_bytes(bytes(count) + ENTRIES[0].encode())
+def test_zeros_from_log_rotation_are_ignored(tmp_path: Path) -> None:
+    (file := tmp_path / "log").write_bytes(bytes(100) + ENTRIES[0].encode())
     assert read_query_file(file) == {"queries": ENTRIES[0]}
 
 
@@ -175,6 +174,7 @@ def test_zeros_from_log_rotation_are_ignored(tmp_path: Path, count: int) -> None
     ("content", "problem"),
     [
         pytest.param(gzip.compress(b"GET _count")[:-9], "decompression failed", id="damaged"),
+        pytest.param(bytes(5 << 20), "line 1 has a NUL byte", id="zeros"),
         pytest.param(b"GET _count\n" * 70_000, "more than 700", id="large"),
         pytest.param("GET _count\nGET _count?q=Größe".encode("cp1252"), "line 2 is not UTF-8", id="cp1252"),
         *(

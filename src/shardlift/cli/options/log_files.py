@@ -16,11 +16,8 @@ def read_log_lines(file: Path, size_max: int) -> Iterator[bytes]:
         # Latin-1 preserves each byte, and text mode converts the line endings.
         with file.open("rb") as raw, xopen(raw, encoding="latin-1", threads=0) as source:
             while line := source.readline(size_max):
-                while line.startswith("\0"):  # logrotate's copytruncate and a power failure leave runs of zeros
-                    line = line.lstrip("\0")
-                    if not line.endswith("\n"):
-                        line += source.readline(size_max - len(line))
-                yield line.encode("latin-1")
+                # logrotate's copytruncate and a power failure leave zeros. A truncated line keeps its length.
+                yield (line.lstrip("\0") if len(line) < size_max else line).encode("latin-1")
                 while line and not line.endswith("\n"):
                     line = source.readline(size_max)
     except OSError:
