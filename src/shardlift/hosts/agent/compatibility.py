@@ -8,6 +8,7 @@ from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.protocol import AgentMismatchError
 from shardlift.messages.quoting import command, to_printable
 from shardlift.messages.remedy import advise
+from shardlift.model.values.addresses import bracket_ipv6
 
 AGENT = "/usr/local/sbin/shardlift-host"
 PROTOCOL = 9
@@ -32,5 +33,5 @@ def build_install_command(source: str, name: str, mode: int, path: str, host: st
     The command allocates a terminal, so it works even if sudo prompts for a password.
     """
     copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
-    target = f"[{host}]:" if ":" in host else f"{host}:"
+    target = f"{bracket_ipv6(host)}:"
     return source + command(" >{} && scp {} {} && ssh -t {} {}", name, name, target, host, copy)
