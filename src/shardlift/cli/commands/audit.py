@@ -94,7 +94,7 @@ def verify(
             value=result["problem_id"],
             remedy="compare the log with another copy: the database, an exported file, or your syslog server",
         )
-    if result.get("undigested"):  # older servers omit this field
+    if result["undigested"]:
         print_notice(
             f"{pluralize(result['undigested'], 'record has', 'records have')} no digest, and cannot be verified. "
             "Such records were either inserted, or written by an older version of Shardlift alongside a newer one"
