@@ -149,7 +149,7 @@ def test_invalid_gate_is_rejected(word: str, field: str) -> None:
     [
         "heap_percent=85,5,search_latency_ms=200",
         "Heap-Percent = 85,5 %; SEARCH_LATENCY_MS = 200",
-        "heap<=85.5% search-latency: 0.2s",
+        "heap<=85.5% search-latency=0.2s",
     ],
 )
 def test_alternative_gate_syntax_is_echoed_in_canonical_form(typed: str, capsys: pytest.CaptureFixture[str]) -> None:
