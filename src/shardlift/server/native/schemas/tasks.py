@@ -75,7 +75,7 @@ class StageDocument(Document):
 class ActivityList(Document):
     activities: list[ActivityDocument] = Field(description="In start order")
     stages: list[Text] = Field(default=[], description="One line for each stage of the request that has finished")
-    stage_results: list[StageDocument] = Field(default=[], validation_alias="stages", description="The same, as fields")
+    stage_results: list[StageDocument] = make_nested_field("stages", "The same, as fields", default=[])
     findings: list[FindingDocument] = Field(default=[], description="The warnings that are known so far")
 
 
