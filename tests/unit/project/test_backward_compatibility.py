@@ -43,6 +43,9 @@ BREAKS = {
 # The permitted breaks that change no name, each with the tests of its new behavior.
 CHANGED_BEHAVIOR = {
     "Python 3.15 is required": "tests/real/test_wheel.py",
+    "All parts must have the same version": "tests/unit/server/test_api_revision.py",
+    "Text files must be UTF-8": "tests/unit/engine/test_file_formats.py",
+    "Undocumented forms are rejected": "tests/unit/model/test_values_times.py",
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
