@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from shardlift.access.sessions import SHARED_LINK_TTL_S, Role, SessionUser
+from shardlift.access.sessions import OWNER, SHARED_LINK_TTL_S, Role, SessionUser
 from shardlift.errors import BusyError, NotFoundError
 from shardlift.model import ALLOCATION_ENABLE, ClusterStatus
 from shardlift.model.requests import UpgradeRequest
@@ -316,10 +316,9 @@ async def test_cluster_list_filters_by_name_and_state(world: ApiProject, wording
 async def test_open_pages_and_sessions_are_limited_per_guest(world: ApiProject, wording) -> None:
     pages = world.api.app.state.pages
     async with open_web_session(world, Role.VIEWER, world.credentials.project_id) as client, AsyncExitStack() as others:
+        user = SessionUser("ann", Role.VIEWER, world.credentials.project_id, account=OWNER)
         for _ in range(500):
-            others.enter_context(
-                pages.reserve_slot(SessionUser("ann", Role.VIEWER, world.credentials.project_id).rate_limit_key)
-            )
+            others.enter_context(pages.reserve_slot(user.rate_limit_key))
         response = await client.get("/live/overview")
         assert response.status_code == 429
         assert response.json()["error_msg"] == wording
