@@ -83,7 +83,3 @@ class InstalledAgent:
 
     def list_calls(self, host: str) -> list[str]:
         return self.books.rack.run(host, f"cat {_STATE}/calls || true").split()
-
-    def list_verbs(self) -> set[str]:
-        """Return the agent commands that were called on any host."""
-        return {call.partition(":")[0] for host in self.books.hosts for call in self.list_calls(host)}
