@@ -218,9 +218,18 @@ class UnresponsiveMemberError(EngineError):
 
 
 class DriverError(ShardliftError):
-    """A host operation failed, such as writing a file, starting a process or unpacking an archive."""
+    """A host operation failed, such as writing a file, starting a process or unpacking an archive.
+
+    If `host` is given, the message starts with it. `cause` is the rest, which several hosts can have in common.
+    """
 
     code = "driver"
+
+    def __init__(
+        self, cause: str, *, host: str = "", field: str | None = None, value: object = None, remedy: str | None = None
+    ) -> None:
+        super().__init__(f"{host}: {cause}" if host else cause, field=field, value=value, remedy=remedy)
+        self.cause = cause
 
 
 class HookError(ShardliftError):

@@ -60,7 +60,7 @@ def test_edited_logging_file_is_reported_if_it_cannot_be_merged(count: int, *, h
 
 
 async def test_same_failure_on_all_hosts_is_reported_once_as_unchecked(tmp_path: Path) -> None:
-    error = DriverError("h1: dpkg failed", remedy="repair the package database")
+    error = DriverError("dpkg failed", host="h1", remedy="repair the package database")
     agent, hosts = make_remote_hosts(tmp_path, inspect_host=[HOST], find_home_changes=[error])
     agent.host = ScriptedAgentHost()
     reports = await hosts.inspect_hosts([replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes])

@@ -29,9 +29,7 @@ async def add_deprecation_logs(hosts: Hosts | None, rule_input: RuleInput, targe
         try:
             log = await hosts.read_deprecation_log(node, rule_input.observation.at)
         except DriverError as error:
-            return DeprecationLog(
-                problem=error.message.removeprefix(f"{node.address}: "), remedy=error.remedy or _RETRY
-            )
+            return DeprecationLog(problem=error.cause, remedy=error.remedy or _RETRY)
         return log and apply_log_level(rule_input, members[node.name], log)
 
     nodes = [node for node in rule_input.cluster.nodes if node.name in members]

@@ -22,7 +22,8 @@ def require_same_protocol(host: str, version: AgentResponse) -> None:
     found = f"has protocol {to_printable(reported)}" if reported else "reports no protocol"
     update = build_install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
     raise AgentMismatchError(
-        f"{host}: the host agent {AGENT} {found}, and this version of Shardlift requires protocol {PROTOCOL}",
+        f"the host agent {AGENT} {found}, and this version of Shardlift requires protocol {PROTOCOL}",
+        host=host,
         remedy=advise("update the agent as a user with full sudo permissions: `{}`", update),
     )
 

@@ -206,7 +206,7 @@ def require_success(host: str, result: CompletedCommand) -> bytes:
     else:
         cause = append_tool_error(cause, lines)
     cause, remedy = name_full_disk(cause, remedy or "", lines)
-    raise DriverError(f"{host}: {cause}", remedy=remedy or None)
+    raise DriverError(cause, host=host, remedy=remedy or None)
 
 
 def append_tool_error(cause: str, output: Sequence[str]) -> str:

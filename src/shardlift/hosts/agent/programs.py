@@ -16,8 +16,8 @@ class MissingProgramsError(DriverError):
 
     def __init__(self, host: str, missing: MissingPrograms, purposes: Purpose) -> None:
         names = missing.select(purposes)
-        message = f"{host}: required programs are missing: {', '.join(names)}"
-        super().__init__(message, remedy=missing.advise_installation(names))
+        cause = f"required programs are missing: {', '.join(names)}"
+        super().__init__(cause, host=host, remedy=missing.advise_installation(names))
         self.missing = missing
 
 

@@ -397,8 +397,8 @@ class HostAgent(MoveAgent):
                 return ("sh", uploaded)
             if probe.code:
                 raise DriverError(
-                    f"{self.host.name}: the host agent is missing, "
-                    f"and Shardlift cannot upload it: {upload.stderr[-300:]}",
+                    f"the host agent is missing, and Shardlift cannot upload it: {upload.stderr[-300:]}",
+                    host=self.host.name,
                     remedy=advise("ask an administrator to run the commands that `shardlift host sudoers` prints"),
                 )
         require_same_protocol(self.host.name, AgentResponse(probe.stdout))

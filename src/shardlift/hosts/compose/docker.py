@@ -82,7 +82,7 @@ class Docker:
         """Run a command and return its output. On failure, raise DriverError with the message "cannot <action>"."""
         result = await self.run_unchecked(argv, stdin=stdin, timeout_s=timeout_s)
         if result.code:
-            raise build_command_error(f"{self.host.name}: cannot {action}", result)
+            raise build_command_error(f"cannot {action}", result, host=self.host.name)
         return result.stdout
 
     async def run_compose(
@@ -119,7 +119,7 @@ class Docker:
         if "no such object" in result.stderr.lower():  # it was removed between the two commands
             return await self.list_containers(*filters)
         if result.code:
-            raise build_command_error(f"{self.host.name}: cannot list containers", result)
+            raise build_command_error("cannot list containers", result, host=self.host.name)
         return tuple(map(Container.parse, json.loads(result.stdout)))
 
     async def list_services(self, service: str = "") -> tuple[Container, ...]:
@@ -130,7 +130,7 @@ class Docker:
         """Return the ID of a local image, or None."""
         result = await self.run_unchecked(("docker", "image", "inspect", "--format", "{{.Id}}", image))
         if result.code and "no such" not in result.stderr.lower():
-            raise build_command_error(f"{self.host.name}: cannot inspect the image {image}", result)
+            raise build_command_error(f"cannot inspect the image {image}", result, host=self.host.name)
         return None if result.code else result.stdout.decode().strip()
 
     async def pull(
@@ -140,7 +140,7 @@ class Docker:
         if await self.find_image(image) is None:
             result = await self.run_unchecked(("docker", "pull", "--quiet", image), timeout_s=LONG_TIMEOUT_S)
             if result.code:
-                raise build_command_error(f"{self.host.name}: cannot pull {image}", result, remedy)
+                raise build_command_error(f"cannot pull {image}", result, remedy, host=self.host.name)
 
     async def connect(self, service: str, port: int) -> socket.socket:
         """Open a TCP connection to a port inside a service's container.
@@ -189,9 +189,10 @@ class Docker:
         docker_id = result.stdout.decode().strip()
         if docker_id != self.project.docker_id:
             raise DriverError(
-                f"{self.host.name}: this is not the Docker engine on which the project was adopted"
+                "this is not the Docker engine on which the project was adopted"
                 if docker_id
-                else f"{self.host.name}: cannot access Docker: {summarize_error(result)}",
+                else f"cannot access Docker: {summarize_error(result)}",
+                host=self.host.name,
                 remedy="check DOCKER_HOST and the Docker context of Shardlift's user, or adopt the project again",
             )
         self._is_verified = True
@@ -201,19 +202,20 @@ class Docker:
         result = await run(argv, stdin=stdin, timeout_s=timeout_s)
         if _DAEMON_DOWN.search(result.stderr):
             raise HostUnreachableError(
-                f"{self.host.name}: Docker is not responding: {summarize_error(result)}",
+                f"Docker is not responding: {summarize_error(result)}",
+                host=self.host.name,
                 remedy="start Docker, then try again",
             )
         return result
 
 
 def build_command_error(
-    problem: str, result: CompletedCommand, remedy: str = "fix the cause, then try again"
+    problem: str, result: CompletedCommand, remedy: str = "fix the cause, then try again", *, host: str = ""
 ) -> DriverError:
     """Return the error for a failed command. If a disk is full, that replaces the expected cause and remedy."""
     if _FULL_DISK.search(result.stderr):
         problem, remedy = f"{problem}, because the disk is full", "free up space on that disk, then try again"
-    return DriverError(f"{problem}: {summarize_error(result)}", remedy=remedy)
+    return DriverError(f"{problem}: {summarize_error(result)}", host=host, remedy=remedy)
 
 
 def summarize_error(result: CompletedCommand) -> str:

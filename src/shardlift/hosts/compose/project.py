@@ -244,7 +244,7 @@ class ProjectFiles:
         if result.code == _MISSING:
             return None
         if result.code:
-            raise build_command_error(f"{self._docker.host.name}: cannot read {file}", result)
+            raise build_command_error(f"cannot read {file}", result, host=self._docker.host.name)
         try:
             return result.stdout.decode()
         except UnicodeDecodeError:

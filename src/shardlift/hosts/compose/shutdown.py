@@ -89,7 +89,7 @@ async def _stop_containers(docker: Docker, service: str, ids: list[str], timeout
     left_s = max(timeout_s - (get_loop_time() - started_s), _SHELL_EXIT_S) if wrapped else timeout_s
     result = await run_unless_expired(_STOP if wrapped else expiry + _STOP, f"{left_s:.0f}", *ids, wait_s=left_s)
     if result.code:
-        raise build_command_error(f"{docker.host.name}: cannot stop {service}", result)
+        raise build_command_error(f"cannot stop {service}", result, host=docker.host.name)
     return _KILLED in map(int, result.stdout.split())
 
 

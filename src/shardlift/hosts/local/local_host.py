@@ -56,7 +56,8 @@ class LocalHost:
             result = await run_in_thread(work, self.name)
         except subprocess.TimeoutExpired:
             raise DriverError(
-                f"{self.name}: a command timed out after {timeout_s:g} s",
+                f"a command timed out after {timeout_s:g} s",
+                host=self.name,
                 remedy="check this machine's load and disks, then try again",
             ) from None
         code = result.returncode if result.returncode >= 0 else 128 - result.returncode

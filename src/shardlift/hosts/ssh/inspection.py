@@ -136,7 +136,7 @@ class UnitInspector:
         except HostUnreachableError:
             raise
         except DriverError as error:
-            return error.message.removeprefix(f"{agent.host.name}: "), error.remedy or "fix that"
+            return error.cause, error.remedy or "fix that"
         if result.starts is not False:
             return None
         cause = f"{version} no longer starts with the node's files: {result.cause}"

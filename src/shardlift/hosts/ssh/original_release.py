@@ -45,8 +45,7 @@ class OriginalReleases:
         except HostUnreachableError:
             raise
         except DriverError as error:
-            cause = error.message.removeprefix(f"{agent.host.name}: ")  # so that hosts can share a warning
-            return HomeChanges(unchecked=cause, remedy=error.remedy or "fix that, and check again")
+            return HomeChanges(unchecked=error.cause, remedy=error.remedy or "fix that, and check again")
 
     async def _compare(self, agent: HostAgent, report: HostReport) -> HomeChanges:
         installed = report.installed
