@@ -65,7 +65,7 @@ async def test_rule_passes_only_if_every_log_was_read():
 
 async def test_same_failure_on_all_hosts_is_reported_once(wording):
     def refuse(node):
-        raise DriverError(f"{node.address}: sudo refuses a command", remedy=advise("see `shardlift host sudoers`"))
+        raise DriverError("sudo refuses a command", host=node.address, remedy=advise("see `shardlift host sudoers`"))
 
     (finding,), passed = await check(refuse)
     assert (finding.severity, passed, len(finding.commands)) == (Severity.WARN, False, 1)

@@ -121,7 +121,8 @@ def test_cli_prints_forecast_per_node_and_totals(capsys: pytest.CaptureFixture[s
     plan = build_draft_plan(inputs)
     shown = [ForecastDocument.model_validate(simulate_plan(inputs, plan)), PlanDocument.model_validate(plan)]
     check = dict(zip(("forecast", "plan"), (document.model_dump(mode="json") for document in shown), strict=True))
-    add_plan(OutputBuffer(make_stdout_console()), check | {"strategy": "drain", "downtime": False}).print()
+    check |= {"strategy": "drain", "downtime": False, "elected_master": None}
+    add_plan(OutputBuffer(make_stdout_console()), check).print()
     heading, *nodes, disk = capsys.readouterr().out.splitlines()
     assert heading == wording
     assert [line.split()[1] for line in nodes] == [node.name for node in plan.nodes]
