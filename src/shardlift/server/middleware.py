@@ -13,9 +13,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from shardlift.access.audit import AuditEntry, use_audit_entry
 from shardlift.access.permissions import use_access_level
+from shardlift.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 from shardlift.engine.logins import act_as_operator
 from shardlift.errors import ShardliftError
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 from shardlift.server.audit import write_audit_record
 from shardlift.server.errors import BAD_PARAMETER, SERVER_ERROR, ApiError
 

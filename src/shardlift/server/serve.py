@@ -17,13 +17,13 @@ from fastapi import FastAPI
 
 import shardlift.backends.real  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
+from shardlift.api_revision import API_REVISION
 from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import hold_server_lock, prepare_state_dir, write_private_file
 from shardlift.errors import UsageError
 from shardlift.execution.executor import StepEvent
-from shardlift.model.api_revision import API_REVISION
 from shardlift.model.values.addresses import build_url
 from shardlift.processes.identity import read_process_start_token
 from shardlift.server import connections, http_server

@@ -14,10 +14,10 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode, urlsplit
 from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
+from shardlift.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
 from shardlift.messages.remedy import advise
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER, describe_revision_mismatch
 lazy from shardlift.model.values.addresses import format_host_port, parse_http_url
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 from starlette.routing import Match
 from starlette.types import Message, Scope
 
+from shardlift.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.backends.composite import open_home_service
 from shardlift.cli.connection.client import PROGRESS_INTERVAL_S
 from shardlift.cli.connection.local_server import find_local_server, get_os_username
@@ -23,7 +24,6 @@ from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.config.settings import load_settings
 from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.remedy import advise
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.bare_app import create_bare_app

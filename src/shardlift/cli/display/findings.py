@@ -13,7 +13,7 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import split_at_commands
-from shardlift.model.finding import FindingTopic
+lazy from shardlift.model.finding import FindingTopic
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # any further right is hard to read
