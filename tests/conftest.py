@@ -94,6 +94,18 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("on_database", databases, indirect=True)
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Keep a PostgreSQL case only if it has the parameters that its `databases` marker names."""
+
+    def is_wanted(item: pytest.Item) -> bool:
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        if parameters.get("on_database") != "postgresql" or not (marker := item.get_closest_marker("databases")):
+            return True
+        return all(parameters[name] == value for name, value in marker.kwargs.items())
+
+    items[:] = filter(is_wanted, items)
+
+
 @pytest.fixture(autouse=True)
 def on_database(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Select the test's database: SQLite, unless `pytest_generate_tests` passes PostgreSQL as the parameter."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from shardlift.model.api_revision import API_REVISION
+from shardlift.api_revision import API_REVISION
 from tools.response_types import STUB_FILE, compute_api_digest, format_stub
 
 pytestmark = pytest.mark.slow

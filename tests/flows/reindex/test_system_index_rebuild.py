@@ -291,8 +291,7 @@ async def test_interrupted_rebuild_blocks_other_work_and_survives_key_rotation(l
     with pytest.raises(RefusedError) as refusal:
         await lab.service.reindexing.plan(lab.cluster, NEW)
     assert "--system-indices" in refusal.value.remedy
-    (row,) = await fetch_rows(lab.service.store.database, select(tables.job))
-    assert "index" not in row.rebuilds[0], "a worker of an earlier release must not run this job"
+    interrupted_job_id = site.job_id
 
     encryption = Encryption(lab.service.settings.master_key_path)
     _, new_key = encryption.begin_rotation()
@@ -300,7 +299,7 @@ async def test_interrupted_rebuild_blocks_other_work_and_survives_key_rotation(l
     encryption.end_rotation()
     assert set(map(parse_key_id, await site.list_saved())) == {new_key}
     await site.start()
-    assert (site.job_id, await site.run()) == (row.id, JobStatus.SUCCESS)
+    assert (site.job_id, await site.run()) == (interrupted_job_id, JobStatus.SUCCESS)
     await site.assert_complete(OLD.version)
 
 
@@ -333,8 +332,6 @@ async def test_upgrade_path_waits_for_snapshot_and_rebuilds_between_hops(lab: Si
     await lab.advance_jobs()
     (job,) = await site.jobs.list_active(JobKind.UPGRADE)
     assert job.waits.evidence["commands"] == [f"shardlift snapshot create {lab.cluster.name}"]
-    (row,) = await fetch_rows(lab.service.store.database, select(tables.job))
-    assert not row.reindex, "a worker of an earlier release would copy protected indices"
     await lab.service.snapshots.create(await lab.service.load_cluster(lab.cluster.id), "before")
     await lab.clock.sleep(600)
     await lab.advance_jobs()

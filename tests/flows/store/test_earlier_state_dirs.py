@@ -49,7 +49,7 @@ from shardlift.store.saved_indices import SavedIndexJournal
 from shardlift.store.snapshots import SnapshotStore
 from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, move_to_test_database, unpack_state_dir
 
-pytestmark = [pytest.mark.slow, pytest.mark.databases]
+pytestmark = [pytest.mark.slow, pytest.mark.databases(commit="7dba942f")]
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
@@ -78,13 +78,6 @@ PENDING = {
     "secret-commands": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
 }
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
-
-
-@pytest.fixture(autouse=True)
-def only_latest_release_on_postgresql(request: pytest.FixtureRequest) -> None:
-    parameters = request.node.callspec.params
-    if parameters.get("on_database") == "postgresql" and parameters["commit"] != max(SCHEMAS, key=SCHEMAS.get):
-        pytest.skip("the migrations of earlier schemas are tested on SQLite")
 
 
 @asynccontextmanager

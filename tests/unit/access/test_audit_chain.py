@@ -180,7 +180,7 @@ INSERT_LEGACY_RECORD = (
 
 
 async def test_verify_accepts_records_written_by_older_server(fast_home: Path) -> None:
-    """An older server can keep writing audit records after a newer version has migrated the database."""
+    """A stored log can have records without digests between those with one."""
     async with open_api(fast_home) as api:
         for _ in range(2):
             await add_records(api, 3)

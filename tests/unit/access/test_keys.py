@@ -55,11 +55,7 @@ def test_cli_creates_read_only_key(shardlift, fast_home: Path) -> None:
     assert " viewer " in shardlift("key", "list")[1]
 
 
-async def test_read_only_key_stays_read_only_and_is_unusable_by_old_servers(fast_home: Path) -> None:
-    """An older server must not be able to authenticate a read-only key.
-
-    Older versions compare a token's digest with the stored digests, and use the stored secret as the SK.
-    """
+async def test_read_only_key_stays_read_only_and_has_its_own_stored_format(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         keys, database = api.service.keys, api.service.store.database
         project_id = (await api.service.create_project("one")).project_id

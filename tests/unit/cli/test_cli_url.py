@@ -9,11 +9,11 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from shardlift.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.cli.connection.client import NativeApiClient, ServerConnection
 from shardlift.cli.main import run
 from shardlift.emulator.testing import emulator
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 
 JSON = "application/json"
 

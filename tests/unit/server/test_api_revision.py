@@ -5,8 +5,8 @@ import json
 import httpx
 import pytest
 
+from shardlift.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.errors import deserialize_error
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
 from tests.support.api.api_client import BASE
 from tests.support.api.api_project import NEW, ApiProject
 

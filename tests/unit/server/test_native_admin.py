@@ -11,7 +11,7 @@ import httpx
 import pytest
 from sqlalchemy import create_engine
 
-from shardlift.model.api_revision import API_REVISION, REVISION_HEADER
+from shardlift.api_revision import API_REVISION, REVISION_HEADER
 from shardlift.model.requests import Credentials
 from shardlift.service.home.profile import ensure_first_project, read_credentials
 from shardlift.store import schema

@@ -24,11 +24,11 @@ _PLAN_FIELDS = {
 }
 _VERSION = r"\b\d{1,3}\.\d{1,3}\.\d{1,3}\b"
 _TOPICS_BY_REASON = {
-    "^Shardlift will change the configuration for ": "configuration_edits",
-    "^Kibana or OpenSearch Dashboards uses this cluster": "dashboards",
-    "^Kibana uses this cluster": "kibana",
-    " must run between the hops, but the upgrade path does not wait for it$": "kibana_between_hops",
-    "will be permanently read-only$": "read_only_indices",
+    "Shardlift will change the configuration for ": "configuration_edits",
+    "Kibana or OpenSearch Dashboards uses this cluster": "dashboards",
+    "Kibana uses this cluster": "kibana",
+    " must run between the hops, but the upgrade path does not wait for it": "kibana_between_hops",
+    "will be permanently read-only": "read_only_indices",
 }
 _UNTESTED = "untested authentication methods: "
 # These have no owner, are a guest's without a guest's kind, or have a name that does not end with their access key.
@@ -101,8 +101,8 @@ def _convert_stage(line: str | Document) -> Document:
 
 
 def _add_finding_fields(finding: Document) -> None:
-    for pattern, topic in _TOPICS_BY_REASON.items():
-        if re.search(pattern, finding["reason"]):
+    for text, topic in _TOPICS_BY_REASON.items():
+        if finding["reason"].startswith(text) or finding["reason"].endswith(text):
             finding["topic"] = topic
     if len(versions := re.findall(_VERSION, finding["reason"])) == 1:
         finding["version"] = versions[0]
