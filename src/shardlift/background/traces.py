@@ -3,6 +3,12 @@
 import os
 from datetime import datetime
 
+lazy from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+lazy from opentelemetry.sdk.resources import Resource
+lazy from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+lazy from opentelemetry.sdk.trace.export import SpanExportResult
+lazy from opentelemetry.trace import Status, StatusCode, set_span_in_context
+
 from shardlift import __version__
 from shardlift.model import StepStatus, Task, TaskStatus
 
@@ -22,11 +28,6 @@ def is_tracing_enabled() -> bool:
 
 def send_trace(task: Task, cluster: str) -> None:
     """Send a finished task's trace over OTLP/HTTP. This call blocks, and raises ConnectionError on failure."""
-    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - optional
-    from opentelemetry.sdk.resources import Resource  # noqa: PLC0415 - as above
-    from opentelemetry.sdk.trace import ReadableSpan, TracerProvider  # noqa: PLC0415 - as above
-    from opentelemetry.sdk.trace.export import SpanExportResult  # noqa: PLC0415 - as above
-    from opentelemetry.trace import Status, StatusCode, set_span_in_context  # noqa: PLC0415 - as above
 
     def make_status(text: str | None, *, failed: bool) -> Status:
         return Status(StatusCode.ERROR, text) if failed else Status(StatusCode.OK)
