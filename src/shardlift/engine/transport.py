@@ -46,6 +46,7 @@ Json = Any
 
 _CONNECTIONS = 12  # per node; an observation takes nine, and probes need another
 _MAX_RESPONSE_BYTES = 256 << 20
+_MAX_HEADER_BYTES = 4 << 20  # one `Warning` header names all system indices that a request has touched
 _LARGE_RESPONSE_LENGTH = (
     1 << 20
 )  # characters; larger responses are decoded in a thread to avoid blocking other clusters
@@ -248,6 +249,7 @@ class Transport:
             else aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
             headers={"Content-Type": "application/json", "User-Agent": "shardlift", "X-Opaque-Id": OWN_CLIENT},
             skip_auto_headers=("Accept", "Accept-Encoding"),
+            max_field_size=_MAX_HEADER_BYTES,
             cookie_jar=aiohttp.DummyCookieJar(),
             trace_configs=[tracing],
         )

@@ -74,6 +74,12 @@ async def test_fails_over_to_next_node_on_error(bad: FakeResponse) -> None:
         assert await send_call(endpoints) == {"ok": True}
 
 
+async def test_warning_that_names_hundreds_of_system_indices_is_accepted() -> None:
+    warning = f'299 Elasticsearch "this request accesses system indices: [{".system-index-000001, " * 2000}]"'
+    async with serve_nodes(FakeNode(respond_with(replace(OK, warning=warning)))) as endpoints:
+        assert await send_call(endpoints) == {"ok": True}
+
+
 async def test_credentials_are_sent_to_only_two_nodes_that_reject_them() -> None:
     nodes = [FakeNode(respond_with(UNAUTHORIZED)) for _ in range(3)]
     async with serve_nodes(*nodes) as endpoints:
