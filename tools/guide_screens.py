@@ -51,8 +51,7 @@ def wait_for_final_screen(session: TerminalSession, command: str, *, code: int =
 def record_tutorial(state_dir: Path) -> None:
     capture_screen(state_dir, "cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c")
     write_sample("tutorial.md", "check", capture_screen(state_dir, "check books --to 3.8 --canary"))
-    capture_screen(state_dir, "snapshot create books")
-    capture_screen(state_dir, "upgrade books --to 3.8 --backup-check --yes --watch")
+    capture_screen(state_dir, "upgrade books --to 3.8 --yes --watch")
     write_sample("tutorial.md", "status", capture_screen(state_dir, "status books"))
 
 
@@ -114,7 +113,7 @@ def record_recovery(state_dir: Path) -> None:
     """Record a rolling upgrade, in which a typo in the settings makes the second node fail."""
     with run_cluster(len(HOSTS)) as cluster:
         adopt_cluster(state_dir, "prod", cluster)
-        capture_screen(state_dir, "upgrade prod --to 3.4 --snapshot --no-rehearse --yes --watch --until approval")
+        capture_screen(state_dir, "upgrade prod --to 3.4 --no-rehearse --yes --watch --until approval")
         for host in HOSTS:
             cluster.rack.run(host, "echo 'http.compresion: true' | sudo tee -a /etc/opensearch/opensearch.yml")
         screen = capture_screen(state_dir, "task approve prod --watch", code=1)

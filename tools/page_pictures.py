@@ -39,7 +39,7 @@ def take_screenshots(site: WebUiServer, directory: Path) -> None:
         browser = playwright.chromium.launch(executable_path=needs.require_chromium(), args=["--disable-dev-shm-usage"])
         page = open_signed_in_page(site, browser, "/clusters/demo")
         page.wait_for_timeout(30_000)  # collect baseline metrics before the upgrade
-        page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes")
+        page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes")
         click_button(page, "Start the upgrade")
         wait_for_headline(page, "approval: the canary")
         click_button(page, "Open the upgrade")

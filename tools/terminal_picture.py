@@ -24,7 +24,7 @@ from tests.support.terminal import run_in_terminal, split_screens
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"
 # At a higher speed, a node can restart between two polls of the cluster health.
 CREATE = "cluster create prod --driver sim --image opensearch:2.19.4 --zones a,b,c --data 64MiB --speed 1"
-UPGRADE = "upgrade prod --to 3.4 --snapshot --watch"
+UPGRADE = "upgrade prod --to 3.4 --watch"
 STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
 COLUMNS = 84
 FRAME_S = 0.25

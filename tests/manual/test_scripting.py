@@ -49,7 +49,7 @@ def test_scheduled_upgrade_command_is_idempotent(books, fast_home: Path, tmp_pat
     assert books("task", "list", "books", "--json")[1]["total"] == 1
 
 
-@pytest.mark.parametrize("options", [(), ("--snapshot",)])
+@pytest.mark.parametrize("options", [(), ("--no-snapshot",)])
 def test_status_reports_upgrade_that_nothing_runs(books, options: tuple[str, ...]) -> None:
     upgrade = ("upgrade", "books", "--to", "3.4", *options)
     assert books(*upgrade, submit_only=True)[0] == 0

@@ -109,7 +109,7 @@ class ReindexSite:
         output, errors = self.home / "output", self.home / "errors"
         output.unlink(missing_ok=True)
         errors.unlink(missing_ok=True)
-        args = ("reindex", "shop", "--for", TARGET, "--yes", "--json", *options)
+        args = ("reindex", "shop", "--for", TARGET, "--no-snapshot", "--yes", "--json", *options)
         code = ShardliftProcess(self.home, *args, output=output, errors=errors).wait(300)
         return code, output.read_text(), errors.read_text()
 

@@ -17,6 +17,7 @@ _PLACEHOLDERS = {
     r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b": "<id>",
     r"\b(?:[0-9a-f]{16}){1,2}\b": "<id>",
     r"\btest_\d+\b": "<database>",
+    r"(?<=before-)\d{8}-\d{6}(?:-\d+)?\b": "<time>",
     r"(?<=127\.0\.0\.1:)\d{5}\b": "<port>",
     r"(?<=localhost:)\d{5}\b": "<port>",
     r"\b\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?": "<time>",

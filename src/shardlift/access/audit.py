@@ -20,6 +20,7 @@ ACCEPTED = "accepted"
 REFUSED = "refused"
 FAILED = "failed"
 SIGN_IN = "sign_in"
+WITHOUT_SNAPSHOT = "without a snapshot"
 _SUBJECT_MAX = 128  # as in store/tables.py
 
 _current_entry: ContextVar[AuditEntry | None] = ContextVar("shardlift_act", default=None)
@@ -76,10 +77,11 @@ def set_audit_action(
     entry.subject = subject or entry.subject
 
 
-def audit_ignored_rules(rules: Collection[str]) -> None:
-    """Record the rules that the request ignores on the current audit entry, if there is one."""
-    if rules and (entry := _current_entry.get()) is not None:
-        entry.subject = f"ignoring {','.join(rules)}"[:_SUBJECT_MAX]
+def audit_waivers(ignored_rules: Collection[str], *, snapshot: bool | None = None) -> None:
+    """Record on the current audit entry, if there is one, that the request waives its snapshot or ignores rules."""
+    waivers = [WITHOUT_SNAPSHOT] * (snapshot is False) + [f"ignoring {','.join(ignored_rules)}"] * bool(ignored_rules)
+    if waivers and (entry := _current_entry.get()) is not None:
+        entry.subject = ", ".join(waivers)[:_SUBJECT_MAX]
 
 
 @deny_by_default

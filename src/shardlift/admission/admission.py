@@ -25,14 +25,13 @@ from shardlift.admission.checks.comparison_history import add_failed_comparisons
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.config.settings import Settings
-from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import BusyError, DriverError, EngineError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.preparation import describe_preparation_wait, prepare_hosts
 from shardlift.hosts.activity import Activities
 from shardlift.messages.formatting import collapse_findings
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
-from shardlift.model.backups import find_observed_mounts
 from shardlift.model.plan import PriorSnapshots
 from shardlift.model.requests import Intent, extract_options
 from shardlift.model.rule_options import RuleOptions
@@ -43,6 +42,7 @@ from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.snapshots import summarize_snapshot_coverage
+from shardlift.snapshots.repository import NoRepositoryError, resolve_repository
 from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
@@ -53,7 +53,6 @@ from shardlift.timing.clock import Clock
 SaveTask = Callable[[Task], Awaitable[None]]
 InitialCheck = Callable[[Cluster, Intent], Awaitable[tuple[CheckReport, RuleInput]]]
 
-_MISSING_SAMPLE_MAX = 100
 _ACTION_PHRASES = {
     TaskKind.UPGRADING: "be upgraded to {image}",
     TaskKind.AZ_MIGRATION: "change zones",
@@ -159,6 +158,7 @@ class Admission:
                     if held_lease is not None:
                         held_lease.check()
                         held_lease.is_released |= lease is None  # a restarted request would conflict with its own task
+                    await self.store_repository_choice(cluster.id, intent)
                     await (save_task or self.store.add_task)(task)
                 return task
 
@@ -170,18 +170,28 @@ class Admission:
         return ClusterClaim(self.store, self.backend, self.settings, self.clock, cluster)
 
     @needs_permission(Permission.RUN_TASKS)
-    async def verify_snapshot_repositories(self, cluster: Cluster, intent: Intent) -> Cluster:
-        """Verify the repositories if the task relies on a snapshot, and return the cluster with the results.
+    async def store_repository_choice(self, cluster_id: str, options: RuleOptions) -> None:
+        """Store the repository of an accepted request. Without a snapshot, no rule has confirmed that it exists."""
+        if options.snapshot is not False:
+            await SnapshotStore(self.store.database).store_repository_choice(cluster_id, options.repository)
 
-        An upgrade with a full-cluster restart relies on one unless its hosts can save rollback data, which is not known
-        yet.
+    @needs_permission(Permission.RUN_TASKS)
+    async def verify_snapshot_repositories(self, cluster: Cluster, intent: Intent) -> Cluster:
+        """Verify the repositories that the task relies on, and return the cluster with the results.
+
+        A backup check relies on all, and so does a full-cluster restart unless its hosts can save rollback data, which
+        is not known yet. Any other upgrade relies on the one that receives its snapshots.
         """
-        with_downtime = intent.kind is TaskKind.UPGRADING and intent.policy.downtime
-        if cluster.busy_with or not (intent.backup_check or intent.snapshot_first or with_downtime):
+        is_upgrade = intent.kind is TaskKind.UPGRADING
+        needs_all = intent.backup_check or (is_upgrade and intent.policy.downtime)
+        if cluster.busy_with or not (needs_all or (is_upgrade and intent.snapshot is not False)):
             return cluster
         async with self.backend.open_engine(cluster) as engine:
             verifier = RepositoryVerifier(SnapshotStore(self.store.database), self.clock, cluster, engine)
-            return replace(cluster, verifications=await verifier.verify_all())
+            with suppress(NoRepositoryError, EngineError):  # the rules report these
+                only = None if needs_all else await resolve_repository(cluster, engine, intent.repository)
+                return replace(cluster, verifications=await verifier.verify_all(only))
+        return cluster
 
     @needs_permission(Permission.RUN_TASKS)
     async def check_with_rehearsal(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
@@ -314,10 +324,7 @@ class Admission:
 def _describe_backup(rule_input: RuleInput) -> PriorSnapshots | None:
     """Return the snapshots that can restore the old version, or None if there is nothing to restore."""
     coverage = summarize_snapshot_coverage(rule_input.observation, for_rollback=True)
-    missing = coverage.missing or ()
-    sample = missing[:: len(missing) // _MISSING_SAMPLE_MAX + 1]
-    has_mounts = bool(find_observed_mounts(rule_input.observation))
-    backup = PriorSnapshots(coverage.names, coverage.oldest_at, len(missing), sample, has_mounts)
+    backup = PriorSnapshots(coverage.names, coverage.oldest_at, len(coverage.missing or ()))
     return backup if coverage.indices else None
 
 

@@ -160,7 +160,7 @@ class Settings(BaseSettings):
     safety_timeout_s: float = Field(
         default=600,
         gt=0,
-        description="how long a task waits for a snapshot, a recovery, a force merge, or a node that is slow or has "
+        description="how long a task waits for a recovery, a force merge, or a node that is slow or has "
         "left the cluster",
     )
     handover_timeout_s: float = Field(

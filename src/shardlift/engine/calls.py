@@ -220,8 +220,10 @@ ROUTING = Call(
 )
 # Running machine learning jobs and transforms, and whether upgrade mode has paused them.
 _JOB_FIELDS = ("persistent_tasks.tasks.task", "ml.upgrade_mode", "transform.upgrade_mode")
+SLM_REPOSITORIES = "snapshot_lifecycle.policies.*.policy.repository"
 _METADATA_FIELDS = (
     *_JOB_FIELDS,
+    SLM_REPOSITORIES,
     "cluster_coordination",
     "node_shutdown",
     "indices.*.state",

@@ -5,27 +5,16 @@ it was mounted from exists.
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
+from shardlift.engine.snapshot_search import REPOSITORY_TIMEOUT_S, SnapshotReader
 from shardlift.errors import EngineError
-from shardlift.model import ObservedRepository, ObservedSnapshot
+from shardlift.model import ObservedSnapshot
 from shardlift.model.backups import Mount, list_mounts_without_source, select_source_snapshots
 from shardlift.timing.deadlines import active_timeout
 
-_TIMEOUT_S = 30.0
 _SAMPLE_SIZE = 20
-
-
-class SnapshotReader(Protocol):
-    """The methods of `engine.protocol.Engine` that list snapshots."""
-
-    async def list_repositories(self) -> tuple[ObservedRepository, ...]: ...
-
-    async def list_snapshots(
-        self, repository: str, detailed: Collection[str] | None = None
-    ) -> tuple[ObservedSnapshot, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +31,7 @@ class SourceSearch:
 
 
 async def search_mount_sources(
-    engine: SnapshotReader, mounts: Sequence[Mount], timeout_s: float = _TIMEOUT_S
+    engine: SnapshotReader, mounts: Sequence[Mount], timeout_s: float = REPOSITORY_TIMEOUT_S
 ) -> SourceSearch:
     """Search all repositories, including read-only ones. This sends no request if `mounts` is empty."""
     if not mounts:
@@ -71,11 +60,7 @@ async def _fetch_sources(engine: SnapshotReader, repository: str, mounts: Sequen
     index, so all of them are read only if a sample has lost one.
     """
     listed = select_source_snapshots(mounts, await engine.list_snapshots(repository, ()))
-    names = sorted(snapshot.name for snapshot in listed)
-    if not names:
-        return []
-    sample = names[:: len(names) // _SAMPLE_SIZE + 1]
-    sources = select_source_snapshots(mounts, await engine.list_snapshots(repository, sample))
-    if len(sources) < len(names) and sample != names:
-        return select_source_snapshots(mounts, await engine.list_snapshots(repository, names))
-    return sources
+    sample = listed[:: len(listed) // _SAMPLE_SIZE + 1]
+    if len(await engine.fetch_snapshots(repository, [entry.name for entry in sample], indices=False)) == len(sample):
+        return listed
+    return list((await engine.fetch_snapshots(repository, [entry.name for entry in listed], indices=False)).values())

@@ -35,6 +35,7 @@ from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
+from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.system_indices import IndexDocument
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
@@ -545,12 +546,35 @@ class Engine(Protocol):
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None
     ) -> tuple[ObservedSnapshot, ...]:
-        """List a repository's snapshots, including running ones.
+        """List a repository's snapshots, including running ones, without their indices.
 
         The result is empty if the repository does not exist. If `detailed` is given, only the snapshots named in it are
         guaranteed to have times, shard counts and a version. Fetching these details is slow, because the engine reads
         one file per snapshot.
         """
+
+    async def add_snapshot_details(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        """Return listed snapshots of one repository with their details, which may come from a cache.
+
+        A finished snapshot whose details are unreadable is returned as failed.
+        """
+
+    async def add_snapshot_indices(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        """Return listed snapshots of one repository with their indices, which may come from a cache.
+
+        A snapshot that has been deleted is omitted.
+        """
+
+    async def fetch_snapshots(
+        self, repository: str, names: Collection[str], *, indices: bool = True
+    ) -> dict[str, ObservedSnapshot]:
+        """Read snapshots by name, without a listing or a cache. Those that are missing or unreadable are omitted."""
+
+    async def list_running_snapshots(self) -> tuple[RunningSnapshot, ...]:
+        """Return the progress of the snapshots that are running in any repository."""
+
+    async def list_policy_repositories(self) -> frozenset[str]:
+        """Return the repositories that the cluster's SLM or SM policies are known to write to."""
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         """List the indices mounted as searchable snapshots."""

@@ -24,7 +24,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import count_long_lived_searches, fetch_readiness, parse_templates
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
-from shardlift.engine.snapshots import RestSnapshots
+from shardlift.engine.snapshots import RestSnapshots, parse_slm_repositories
 from shardlift.engine.system_indices import SECURITY_HEALTH, RestSystemIndices
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError
@@ -48,7 +48,8 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.lifecycle import PolicyStatus
-from shardlift.model.observation import Members
+from shardlift.model.observation import CLOSED_SHARDS, Members
+from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.timing.clock import SystemClock
@@ -68,7 +69,6 @@ _REROUTE_WITHOUT_STATE = Version(9, 0, 0)
 _FIRST_UPGRADE_MODE = {"ml": Version(6, 7, 0), "transform": Version(8, 18, 0)}
 # These responses grow with the cluster. They are parsed in a thread to avoid blocking work on other clusters.
 _LARGE_CALLS = (calls.ROUTING, calls.STATS_WITH_SIZES)
-_CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, closed indices have no shards and make requests fail
 
 
 class RestEngine(RestSnapshots, Engine):
@@ -165,7 +165,12 @@ class RestEngine(RestSnapshots, Engine):
             readiness=readiness_data,
             unresponsive=members.unresponsive_names,
         )
-        return await self._add_backups(observation, abandoned, verifications, periods) if backups else observation
+        if not backups:
+            return observation
+        marks = SnapshotMarks(abandoned, verifications).with_observed_versions(observation, periods)
+        return await self._add_backups(
+            observation, marks, _parse_response(state_call, parse_slm_repositories, metadata)
+        )
 
     async def _fetch_readiness(
         self, nodes: tuple[ObservedNode, ...], state_call: Call, metadata: Any, stats: Any
@@ -500,7 +505,7 @@ class RestEngine(RestSnapshots, Engine):
 
     async def _supports_closed_indices(self) -> bool:
         if not self._closed_have_shards:
-            self._closed_have_shards = not _is_older_than(await self._find_oldest_elasticsearch(), _CLOSED_SHARDS)
+            self._closed_have_shards = not _is_older_than(await self._find_oldest_elasticsearch(), CLOSED_SHARDS)
         return self._closed_have_shards
 
     async def _find_oldest_elasticsearch(self) -> Version | None:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
+from itertools import chain
 from urllib.parse import quote
 
 from shardlift.engine import parsers, snapshots
@@ -28,12 +29,14 @@ from shardlift.model.restore import (
     RestoreSpec,
     SnapshotContents,
 )
+from shardlift.model.snapshot import CREATE_SNAPSHOT
 
 _EXTRA_TIMEOUT_S = 30.0
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 409, 500})  # every other node would respond in the same way
 _PROBLEM_MAX = 300
 _PROBE_NAME = "#shardlift-asks-for-a-privilege"  # a repository name cannot contain #
 _REQUIRED_PRIVILEGES = (
+    CREATE_SNAPSHOT,
     "cluster:admin/snapshot/restore",
     "cluster:admin/repository/delete",
     "cluster:admin/repository/put",
@@ -86,6 +89,7 @@ MAY_DELETE = Call(
     accepts_master_timeout=True,
     declared_effect=Effect.NONE,
 )
+MAY_SNAPSHOT = replace(MAY_DELETE, method="PUT", path=f"{MAY_DELETE.path}/{quote(_PROBE_NAME)}")
 
 
 class RestRestores:
@@ -101,7 +105,9 @@ class RestRestores:
     async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         async def search_repository(repository: str) -> tuple[str, str | None]:
             call = replace(snapshots.build_list_snapshots_call(repository), accepted_statuses=_NON_RETRYABLE_STATUSES)
-            snapshot_info = (await self._fetch(call, snapshots.parse_snapshot_list)).get(snapshot)
+            snapshot_info = (await self._fetch(call, lambda body: snapshots.parse_snapshots(body, repository))).get(
+                snapshot
+            )
             return repository, None if snapshot_info is None else snapshot_info.uuid
 
         known = await self._fetch(snapshots.REPOSITORIES, snapshots.parse_repositories)
@@ -178,15 +184,16 @@ class RestRestores:
         return ObservedRestores(tuple(restores), tuple(sorted(routing)))
 
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
-        """Return the restore and rollback privileges that the account lacks.
+        """Return the snapshot, restore and rollback privileges that the account lacks.
 
-        OpenSearch has no API for checking privileges, so this tries to unregister a nonexistent repository and checks
-        whether the request is denied. The restore privilege cannot be tested this way, because the security plugin
-        always denies a request to restore a nonexistent snapshot.
+        OpenSearch has no API for checking privileges, so this tries to write to and to unregister a repository that
+        cannot exist, and checks whether the requests are denied. The restore privilege cannot be tested this way,
+        because the security plugin always denies a request to restore a nonexistent snapshot.
         """
         if engine is EngineKind.ELASTICSEARCH:
             return await self._fetch(PRIVILEGES, parse_missing_privileges)
-        return await self._fetch(MAY_DELETE, parse_denied_privilege)
+        denied = [await self._fetch(call, parse_denied_privilege) for call in (MAY_DELETE, MAY_SNAPSHOT)]
+        return tuple(chain.from_iterable(denied))
 
 
 # Requests

@@ -16,6 +16,7 @@ _OPENSEARCH: _Role = {
         "cluster:admin/repository/get",
         "cluster:admin/snapshot/get",
         "cluster:admin/snapshot/status*",  # includes `status[nodes]`, which the master sends during a snapshot
+        "cluster:admin/opensearch/snapshot_management/policy/search",  # shows which repository is the cluster's own
         "cluster:admin/indices/dangling/list",
     ],
     "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:monitor/recovery"]}],
@@ -33,23 +34,27 @@ _ELASTICSEARCH: _Role = {
 }
 
 
-# Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and repository verification.
+_GET_ALIASES = "indices:admin/aliases/get"
+# Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and snapshots. Shardlift saves alias
+# definitions and ISM policies with a snapshot, and cancels a running one by deleting it.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
         "cluster:admin/reroute",
         "cluster:admin/voting_config/*",
         "cluster:admin/repository/verify",
+        *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
+        *(f"cluster:admin/opendistro/ism/{action}" for action in ("policy/search", "managedindex/explain")),
     ],
-    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*"]}],
+    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*", _GET_ALIASES]}],
 }
 _ELASTICSEARCH_UPGRADE: _Role = {
     "cluster": ["manage"],
-    # `maintenance` includes both, but early releases of 7 and all of 6 do not know this name.
+    # `maintenance` includes both flushes, but early releases of 7 and all of 6 do not know this name.
     "indices": [
         {
             "names": ["*"],
-            "privileges": ["indices:admin/flush*", "indices:admin/synced_flush*"],
+            "privileges": ["indices:admin/flush*", "indices:admin/synced_flush*", _GET_ALIASES],
             "allow_restricted_indices": True,
         }
     ],
@@ -84,7 +89,6 @@ _RESTORE: Mapping[EngineKind, _Role] = {
 }
 
 # A comparison reads alias filters, and samples each index that is not available from a snapshot.
-_GET_ALIASES = "indices:admin/aliases/get"
 _SAMPLES: Mapping[EngineKind, _Role] = {
     EngineKind.OPENSEARCH: {
         "cluster_permissions": ["indices:data/read/scroll*"],

@@ -3,14 +3,17 @@
 A repository has one file with the names, states and indices of all snapshots, and an additional file per snapshot.
 Listing is therefore fast, but has no timestamps and is sorted by name. The master also serves the list from memory,
 even if the files are gone. Only a snapshot's details show its age and prove that it still exists.
+
+Index names are requested only for named snapshots. Elasticsearch 8.3 and later can omit them from a listing. The other
+engines still collect them on the master, and `filter_path` drops them from the response.
 """
 
 import asyncio
-import itertools
 import re
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
@@ -18,42 +21,46 @@ from urllib.parse import quote
 
 from shardlift.cache import Cache
 from shardlift.engine import parsers
-from shardlift.engine.calls import Call, Effect, build_recoveries_call, join_fields, join_names, split_names
+from shardlift.engine.calls import (
+    SLM_REPOSITORIES,
+    Call,
+    Effect,
+    build_recoveries_call,
+    join_fields,
+    join_names,
+    split_names,
+)
 from shardlift.engine.failures import format_engine_error
 from shardlift.engine.mounts import search_mount_sources
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import ProbeError
+from shardlift.engine.snapshot_search import REPOSITORY_TIMEOUT_S, SnapshotSearch
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
-from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
-from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState
-from shardlift.model.abandoned_history import (
-    AbandonedHistory,
-    find_original_repository,
-    find_unsafe_period_start,
-    get_repository_location,
-    mark_unsafe_snapshots,
-)
+from shardlift.model import EngineKind, Observation, ObservedRepository, ObservedSnapshot, SnapshotState, Version
+from shardlift.model.abandoned_history import get_repository_location
 from shardlift.model.backups import (
     Mount,
-    Restore,
+    SnapshotNeeds,
     add_backups,
     exclude_lost_mounts,
     find_mounted_indices,
     find_observed_mounts,
 )
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
-from shardlift.model.upgrade_periods import UpgradePeriods
-from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared_storage
-from shardlift.timing.deadlines import active_timeout
+from shardlift.model.snapshot import Restore, RunningSnapshot
+from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.verification import describe_unshared_storage
 
 _EXTRA_TIMEOUT_S = 30.0
 _FAILED = frozenset({500})
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 409, 500})
 _PAGE_SIZE = 20
 _CONCURRENCY = 4
-_FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
+_OMITS_INDEX_NAMES = Version(8, 3, 0)
+_POLICY_KEYS = ("policy", "sm_policy")  # in the metadata of the snapshots of SLM and of SM
+_SM_PLUGIN = "opensearch-index-management"
 _CLUSTER_UUID_KEY = "shardlift_cluster_uuid"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
 # The engines repeat this for each node, amid several hundred characters of node IDs and nested exceptions.
@@ -78,79 +85,29 @@ _DETAILS = (
 _RESTORE_FIELDS = ("start_time_in_millis", "source.repository", "source.snapshot", "source.index")
 # Details of finished snapshots never change. They are cached by cluster and snapshot UUID, without the indices.
 _DETAILS_CACHE: Cache[tuple[str, str], ObservedSnapshot] = Cache(50_000)
+_INDICES_CACHE: Cache[str, tuple[str, ...]] = Cache(300_000)  # by snapshot UUID, and weighted by the number of names
 
 REPOSITORIES = Call(
     "GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, accepts_master_timeout=True
 )
 DEFINITIONS = Call("GET", "/_snapshot/_all", accepts_master_timeout=True)
+SLM_POLICIES = Call(
+    "GET", "/_cluster/state/metadata", {"filter_path": f"metadata.{SLM_REPOSITORIES}"}, accepts_master_timeout=True
+)
+# The engine responds with 400 without the plugin, and with 404 before the plugin has created its index.
+SM_POLICIES = Call("GET", "/_plugins/_sm/policies", {"size": "1000"}, accepted_statuses=frozenset({400, 404}))
+PROGRESS = Call(
+    "GET",
+    "/_snapshot/_status",
+    {"filter_path": join_fields("snapshots.", ("snapshot", "repository", "shards_stats", "stats.*.size_in_bytes"))},
+    accepts_master_timeout=True,
+)
 MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
     accepts_master_timeout=True,
 )
-
-
-@dataclass
-class _RepositoryListing:
-    """The snapshots read so far from one repository.
-
-    `fetched_names` contains the names of the snapshots whose details were just fetched, rather than loaded from the
-    cache.
-    """
-
-    name: str
-    cluster_uuid: str | None
-    snapshots: dict[str, ObservedSnapshot] = field(default_factory=dict)
-    fetched_names: set[str] = field(default_factory=set)
-    problem: str = ""
-    location: str = ""
-    abandoned: tuple[AbandonedHistory, ...] = ()
-    verifications: Verifications = NO_VERIFICATIONS
-    periods: UpgradePeriods = ()
-
-    def annotate_snapshots(self) -> list[ObservedSnapshot]:
-        snapshots = mark_unsafe_snapshots(self.abandoned, self.location, self.snapshots.values())
-        original = find_original_repository(self.abandoned, self.name) or self.name
-        return self.verifications.mark_snapshots(original, self.location, snapshots)
-
-    def to_repository(self) -> ObservedRepository:
-        since = find_unsafe_period_start(self.abandoned, self.location, self.snapshots.values())
-        result = self.verifications.find_result(self.name, self.location)
-        return ObservedRepository(self.name, problem=self.problem, unsafe=since is not None, verification=result)
-
-    def load_cached_details(self) -> list[str]:
-        """Fill in snapshot details from the cache, and return the names of the snapshots that still lack them."""
-        for name, listed in self.snapshots.items():
-            known = _DETAILS_CACHE.get((self.cluster_uuid or "", listed.uuid))
-            if known is not None and listed.state is known.state:
-                self.snapshots[name] = replace(known, indices=listed.indices)
-        return [name for name, snapshot in self.snapshots.items() if snapshot.started_at is None]
-
-    def get_usable_snapshots(self) -> list[ObservedSnapshot]:
-        """Return the snapshots to evaluate as backups.
-
-        If there was a problem reading the repository, snapshots whose details came from the cache may no longer exist.
-        Those snapshots are returned without an end time.
-        """
-        return [
-            replace(snapshot, ended_at=None) if self.problem and snapshot.name not in self.fetched_names else snapshot
-            for snapshot in self.annotate_snapshots()
-        ]
-
-    def record_details(self, name: str, details: ObservedSnapshot | None) -> None:
-        """Record a snapshot's details.
-
-        A finished snapshot without details has lost its file and is marked as failed.
-        """
-        listed = self.snapshots[name]
-        self.fetched_names.add(name)
-        if details is None:
-            state = listed.state if listed.state is SnapshotState.RUNNING else SnapshotState.FAILED
-            details = replace(listed, state=state, started_at=None, ended_at=None)
-        self.snapshots[name] = replace(details, indices=listed.indices)
-        if self.cluster_uuid and details.uuid and details.state is not SnapshotState.RUNNING:
-            _DETAILS_CACHE.put((self.cluster_uuid, details.uuid), replace(details, indices=()))
 
 
 class RestSnapshots(ABC):
@@ -161,7 +118,8 @@ class RestSnapshots(ABC):
 
     _transport: Transport
     denied_requests: list[str]
-    repository_s = _EXTRA_TIMEOUT_S
+    repository_s = REPOSITORY_TIMEOUT_S
+    _lists_index_names = False
 
     @abstractmethod
     async def _fetch[T](self, call: Call, read: Callable[[Any], T]) -> T: ...
@@ -172,6 +130,9 @@ class RestSnapshots(ABC):
     @abstractmethod
     async def _supports_closed_indices(self) -> bool:
         """Return whether requests may include closed indices."""
+
+    @abstractmethod
+    async def _find_oldest_elasticsearch(self) -> Version | None: ...
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         response = await self._transport.request(build_add_repository_call(name, settings))
@@ -225,20 +186,87 @@ class RestSnapshots(ABC):
     async def list_repositories(self) -> tuple[ObservedRepository, ...]:
         return await self._fetch(REPOSITORIES, parse_repositories)
 
+    async def list_policy_repositories(self) -> frozenset[str]:
+        if await self._find_oldest_elasticsearch() is not None:
+            return await self._fetch(SLM_POLICIES, parse_slm_repositories)
+        return await self._fetch_sm_repositories()
+
+    async def _fetch_sm_repositories(self) -> frozenset[str]:
+        """Return an empty set if the policies are unreadable, so that an operator must choose the repository."""
+        return await self._fetch_optional(self._fetch(SM_POLICIES, parse_sm_repositories)) or frozenset()
+
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None
     ) -> tuple[ObservedSnapshot, ...]:
-        listing = _RepositoryListing(repository, await self._transport.identity.fetch_cluster_uuid())
+        call = build_list_snapshots_call(repository, omits_index_names=await self._can_omit_index_names())
         try:
-            await self._fetch_listing(listing)
+            listed = await self._query_repository(call, lambda body: parse_snapshots(body, repository))
         except EngineError as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return ()
             raise
-        await self._fetch_details(
-            listing, listing.load_cached_details() if detailed is None else listing.snapshots.keys() & detailed
-        )
-        return tuple(listing.snapshots.values())
+        wanted = [snapshot for name, snapshot in listed.items() if detailed is None or name in detailed]
+        return tuple((listed | {entry.name: entry for entry in await self.add_snapshot_details(wanted)}).values())
+
+    async def _can_omit_index_names(self) -> bool:
+        if not self._lists_index_names:  # only this result is kept, because it stays valid after a rollback
+            oldest = await self._find_oldest_elasticsearch()
+            self._lists_index_names = oldest is None or oldest < _OMITS_INDEX_NAMES
+        return not self._lists_index_names
+
+    async def add_snapshot_details(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        if not listed:
+            return []
+        cluster_uuid, repository = await self._transport.identity.fetch_cluster_uuid() or "", listed[0].repository
+        found = {
+            snapshot.name: replace(known, repository=repository)
+            for snapshot in listed
+            if (known := _DETAILS_CACHE.get((cluster_uuid, snapshot.uuid))) and known.state is snapshot.state
+        }
+        unknown = [snapshot.name for snapshot in listed if snapshot.name not in found]
+        found |= await self.fetch_snapshots(repository, unknown, indices=False)
+        return [found.get(snapshot.name) or _mark_as_lost(snapshot) for snapshot in listed]
+
+    async def add_snapshot_indices(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        known = {entry.name: names for entry in listed if (names := _INDICES_CACHE.get(entry.uuid)) is not None}
+        for page in split_names((entry.name for entry in listed if entry.name not in known), len(listed)):
+            call = build_snapshot_indices_call(listed[0].repository, page)
+            known |= await self._query_repository(call, parse_snapshot_indices)
+        for entry in listed:
+            if entry.uuid and entry.name in known and entry.state is not SnapshotState.RUNNING:
+                _INDICES_CACHE.put(entry.uuid, known[entry.name], 1 + len(known[entry.name]))
+        return [replace(entry, indices=known[entry.name]) for entry in listed if entry.name in known]
+
+    async def fetch_snapshots(
+        self, repository: str, names: Collection[str], *, indices: bool = True
+    ) -> dict[str, ObservedSnapshot]:
+        cluster_uuid = await self._transport.identity.fetch_cluster_uuid()
+        pages = split_names(filter(_is_snapshot_name, names), _PAGE_SIZE)
+        found: dict[str, ObservedSnapshot] = {}
+
+        async def run_worker() -> None:
+            for page in pages:
+                call = build_snapshot_details_call(repository, page, indices=indices)
+                found.update(await self._query_repository(call, read_page))
+
+        def read_page(body: Json) -> dict[str, ObservedSnapshot]:
+            return parse_snapshots(body, repository, cluster_uuid, has_indices=indices)
+
+        for result in await asyncio.gather(*(run_worker() for _ in range(_CONCURRENCY)), return_exceptions=True):
+            if result is not None and not (isinstance(result, EngineError) and result.status == HTTPStatus.NOT_FOUND):
+                raise result
+        for snapshot in found.values():
+            if cluster_uuid and snapshot.uuid and snapshot.state is not SnapshotState.RUNNING:
+                _DETAILS_CACHE.put((cluster_uuid, snapshot.uuid), replace(snapshot, indices=None))
+        return found
+
+    async def list_running_snapshots(self) -> tuple[RunningSnapshot, ...]:
+        running = await self._fetch(PROGRESS, parse_running_snapshots)
+        policies = {
+            repository: await self._fetch_optional(self._fetch(build_policies_call(repository), parse_policies)) or {}
+            for repository in sorted({snapshot.repository for snapshot in running})
+        }
+        return tuple(replace(entry, policy=policies[entry.repository].get(entry.name, "")) for entry in running)
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         return await self._fetch(MOUNTS, parse_mounted_indices)
@@ -268,121 +296,53 @@ class RestSnapshots(ABC):
         await self._transport.request(build_delete_snapshot_call(repository, name))
 
     async def _add_backups(
-        self,
-        observation: Observation,
-        abandoned: tuple[AbandonedHistory, ...],
-        verifications: Verifications,
-        periods: UpgradePeriods,
+        self, observation: Observation, marks: SnapshotMarks, with_policy: frozenset[str]
     ) -> Observation:
-        """Add each index's backup to the observation. Repositories time out and fail independently."""
+        """Add each index's backup to the observation. `with_policy` has the repositories of the SLM policies."""
+        self._lists_index_names |= any(
+            node.engine is EngineKind.OPENSEARCH or node.version < _OMITS_INDEX_NAMES for node in observation.nodes
+        )
         repositories = await self._fetch_optional(self.list_repositories())
-        needs_locations = repositories and (abandoned or verifications.results)
+        needs_locations = repositories and (marks.abandoned or marks.verifications.results)
         defined = await self._fetch_optional(self.fetch_repository_definitions()) if needs_locations else {}
         if repositories is None or defined is None:
             return observation
-        cluster_uuid = await self._transport.identity.fetch_cluster_uuid()
-        listings = {
-            repository.name: _RepositoryListing(
-                repository.name,
-                cluster_uuid,
-                location=get_repository_location(defined.get(repository.name, {})),
-                abandoned=abandoned,
-                verifications=verifications,
-                periods=periods,
+        marks = replace(marks, locations={name: get_repository_location(entry) for name, entry in defined.items()})
+        if searched := [repository.name for repository in repositories if marks.holds_backups(repository)]:
+            observation = replace(
+                observation, restores=await self._fetch_optional(self._fetch_restores(observation)) or {}
             )
-            for repository in repositories
-            if not repository.read_only or find_original_repository(abandoned, repository.name)
-        }
-        restored = (await self._fetch_optional(self._fetch_restores()) if listings else None) or {}
+            if any(plugin.name == _SM_PLUGIN for node in observation.nodes for plugin in node.plugins):
+                with_policy |= await self._fetch_sm_repositories()
+        search = SnapshotSearch(self, timeout_s=self.repository_s)
         sources, _ = await asyncio.gather(
             search_mount_sources(self, find_observed_mounts(observation), self.repository_s),
-            asyncio.gather(*(self._scan_repository(listing, observation, restored) for listing in listings.values())),
+            self._search_backups(search, searched, observation, marks),
         )
-        evaluated = [
-            repository if repository.read_only else listings[repository.name].to_repository()
-            for repository in repositories
-        ]
-        proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}
-        observation = await asyncio.to_thread(add_backups, observation, evaluated, proven, restored, periods)
+        marked = search.mark_repositories(repositories, marks, with_policy)
+        observation, _ = await asyncio.to_thread(add_backups, observation, marked, search.snapshots, marks)
         return exclude_lost_mounts(observation, sources.not_found)
 
-    async def _fetch_restores(self) -> dict[str, Restore]:
-        return await self._fetch(
-            build_recoveries_call(_RESTORE_FIELDS, hidden_and_closed=await self._supports_closed_indices()),
-            parse_restores,
+    async def _search_backups(
+        self, search: SnapshotSearch, repositories: Sequence[str], observation: Observation, marks: SnapshotMarks
+    ) -> None:
+        async def decide(snapshots: list[ObservedSnapshot]) -> SnapshotNeeds:
+            return (await asyncio.to_thread(add_backups, observation, (), snapshots, marks))[1]
+
+        await search.list_snapshots(repositories, all_details=bool(marks.abandoned))
+        await search.read_until_decided(decide)
+        for repository, name in {snapshot.repository: snapshot.name for snapshot in search.unreadable}.items():
+            try:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
+                await self._query_repository(build_snapshot_details_call(repository, [name], require_all=True), len)
+            except EngineError as error:
+                search.record_error(repository, error)
+        self.denied_requests += (
+            error.message for error in search.errors.values() if error.status == HTTPStatus.FORBIDDEN
         )
 
-    async def _scan_repository(
-        self, listing: _RepositoryListing, observation: Observation, restored: Mapping[str, Restore]
-    ) -> None:
-        """Read a repository within the timeout, and record the reason if the listing is incomplete."""
-        try:
-            async with active_timeout(self.repository_s):
-                await self._find_latest_snapshots(listing, observation, restored)
-        except TimeoutError:
-            detail = (
-                f"only {len(listing.fetched_names)} of its {pluralize(len(listing.snapshots), 'snapshot')}"
-                if listing.snapshots
-                else "nothing"
-            )
-            listing.problem = f"the engine read {detail} within {self.repository_s:.0f} s"
-        except EngineError as error:
-            listing.problem = error.message
-            if error.status == HTTPStatus.FORBIDDEN:
-                self.denied_requests.append(error.message)
-
-    async def _find_latest_snapshots(
-        self, listing: _RepositoryListing, observation: Observation, restored: Mapping[str, Restore]
-    ) -> None:
-        """Load the timestamps of all snapshots that contain an existing index.
-
-        Snapshots selected as backups are always fetched again, to confirm that they are still readable.
-        """
-        await self._fetch_listing(listing)
-        existing = {index.name for index in observation.indices}
-        listing.snapshots = {
-            name: snapshot for name, snapshot in listing.snapshots.items() if not existing.isdisjoint(snapshot.indices)
-        }
-        finished = {name for name, snapshot in listing.snapshots.items() if snapshot.state in _FINISHED}
-        unknown = finished.intersection(listing.load_cached_details())
-        while True:  # terminates because each iteration fetches new snapshots
-            evaluated = await asyncio.to_thread(
-                add_backups, observation, (), {listing.name: listing.annotate_snapshots()}, restored, listing.periods
-            )
-            selected = {backup.snapshot for backup in evaluated.backups.values()}
-            if evaluated.rollback_backups:
-                selected |= {backup.snapshot for backup in evaluated.rollback_backups.backups.values()}
-            pending = selected - listing.fetched_names or unknown - listing.fetched_names
-            if not pending:
-                break
-            await self._fetch_details(listing, pending)
-            if any(listing.snapshots[name].started_at is None for name in pending):  # the others may be gone too
-                await self._fetch_details(listing, finished - listing.fetched_names)
-        lost = sorted(name for name in finished if listing.snapshots[name].started_at is None)
-        if lost:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
-            await self._query_repository(
-                build_snapshot_details_call(listing.name, lost[-1:], require_all=True), lambda _: None
-            )
-
-    async def _fetch_listing(self, listing: _RepositoryListing) -> None:
-        listing.snapshots = await self._query_repository(build_list_snapshots_call(listing.name), parse_snapshot_list)
-
-    async def _fetch_details(self, listing: _RepositoryListing, names: Iterable[str]) -> None:
-        """Fetch the details of the given snapshots, several pages in parallel."""
-        pages = split_names(_sort_by_likely_recency(names), _PAGE_SIZE)
-
-        async def run_worker() -> None:
-            for page in pages:
-                details = await self._query_repository(
-                    build_snapshot_details_call(listing.name, page),
-                    lambda body: parse_snapshot_details(body, listing.cluster_uuid),
-                )
-                for name in page:
-                    listing.record_details(name, details.get(name))
-
-        for result in await asyncio.gather(*(run_worker() for _ in range(_CONCURRENCY)), return_exceptions=True):
-            if result is not None:
-                raise result
+    async def _fetch_restores(self, observation: Observation) -> dict[str, Restore]:
+        call = build_recoveries_call(_RESTORE_FIELDS, hidden_and_closed=observation.has_closed_shards)
+        return await self._fetch(call, parse_restores)
 
     async def _query_repository[T](self, call: Call, read: Callable[[Any], T]) -> T:
         """Send a request that reads a repository. Repository errors are not retried, because all nodes would fail."""
@@ -399,23 +359,23 @@ class RestSnapshots(ABC):
         return await self._fetch(call, read)
 
 
-def _sort_by_likely_recency(names: Iterable[str]) -> list[str]:
-    """Sort snapshot names so that the likely newest come first, in case fetching them times out.
+def _is_snapshot_name(name: str) -> bool:
+    """Return whether the engine would take this for one snapshot's name, and not for a list, a pattern or `_all`."""
+    return bool(name) and not name.startswith(("_", "-")) and {"*", ","}.isdisjoint(name)
 
-    The last name of each series, such as `nightly-*`, comes first, then the second to last, and so on.
-    """
-    series: dict[str, list[str]] = {}
-    for name in sorted(names, reverse=True):
-        series.setdefault(re.split(r"\d", name, maxsplit=1)[0], []).append(name)
-    return [name for turn in itertools.zip_longest(*series.values()) for name in turn if name is not None]
+
+def _mark_as_lost(snapshot: ObservedSnapshot) -> ObservedSnapshot:
+    """Return a listed snapshot that has no details. If it had finished, it has lost its file."""
+    return snapshot if snapshot.state is SnapshotState.RUNNING else replace(snapshot, state=SnapshotState.FAILED)
 
 
 # Requests
 
 
-def build_list_snapshots_call(repository: str) -> Call:
-    """Build the request for the names, states and indices of all snapshots."""
-    params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
+def build_list_snapshots_call(repository: str, *, omits_index_names: bool = False) -> Call:
+    """Build the request for the names and states of all snapshots."""
+    params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state"))}
+    params |= {"index_names": "false"} if omits_index_names else {}
     return Call(
         "GET",
         f"{_format_repository_path(repository)}/_all",
@@ -425,12 +385,15 @@ def build_list_snapshots_call(repository: str) -> Call:
     )
 
 
-def build_snapshot_details_call(repository: str, names: Sequence[str], *, require_all: bool = False) -> Call:
+def build_snapshot_details_call(
+    repository: str, names: Sequence[str], *, indices: bool = False, require_all: bool = False
+) -> Call:
     """Build a request for snapshot details.
 
     The engine skips unreadable snapshots. With `require_all`, the request fails instead.
     """
-    params = {"ignore_unavailable": str(not require_all).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
+    fields = join_fields("snapshots.", (*_DETAILS, "indices") if indices else _DETAILS)
+    params = {"ignore_unavailable": str(not require_all).lower(), "filter_path": fields}
     return Call(
         "GET",
         f"{_format_repository_path(repository)}/{join_names(names)}",
@@ -438,6 +401,25 @@ def build_snapshot_details_call(repository: str, names: Sequence[str], *, requir
         extra_timeout_s=_EXTRA_TIMEOUT_S,
         accepts_master_timeout=True,
     )
+
+
+def build_snapshot_indices_call(repository: str, names: Sequence[str]) -> Call:
+    """Build the request for the indices of some snapshots. It reads no snapshot's own file."""
+    fields = join_fields("snapshots.", ("snapshot", "indices"))
+    return Call(
+        "GET",
+        f"{_format_repository_path(repository)}/{join_names(names)}",
+        {"verbose": "false", "ignore_unavailable": "true", "filter_path": fields},
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
+    )
+
+
+def build_policies_call(repository: str) -> Call:
+    """Build the request for the policies of the running snapshots. It does not read the repository."""
+    fields = join_fields("snapshots.", ("snapshot", *(f"metadata.{key}" for key in _POLICY_KEYS)))
+    path = f"{_format_repository_path(repository)}/_current"
+    return Call("GET", path, {"filter_path": fields}, accepts_master_timeout=True)
 
 
 def build_add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
@@ -548,6 +530,7 @@ def parse_repositories(body: Json) -> tuple[ObservedRepository, ...]:
         ObservedRepository(
             name,
             entry["type"] == "url" or parsers.parse_setting_values(entry.get("settings", {})).get("readonly") == "true",
+            type=entry["type"],
         )
         for name, entry in sorted(body.items())
     )
@@ -577,43 +560,75 @@ def parse_repository_definitions(body: Json) -> dict[str, dict[str, object]]:
     }
 
 
-def parse_snapshot_list(body: Json) -> dict[str, ObservedSnapshot]:
-    """Return a repository's snapshots by name, without their details."""
+def parse_slm_repositories(state: Json) -> frozenset[str]:
+    """Return the repositories of the SLM policies in a cluster state."""
+    policies = state.get("metadata", {}).get("snapshot_lifecycle", {}).get("policies", {})
+    return frozenset(entry["policy"]["repository"] for entry in policies.values())
+
+
+def parse_sm_repositories(body: Json) -> frozenset[str]:
+    """Return the repositories of the enabled SM policies. A policy without `creation` only deletes."""
+    policies = (entry["sm_policy"] for entry in body.get("policies", ()))
+    return frozenset(
+        policy["snapshot_config"]["repository"] for policy in policies if policy["enabled"] and policy.get("creation")
+    )
+
+
+def parse_running_snapshots(body: Json) -> tuple[RunningSnapshot, ...]:
+    """Parse `_snapshot/_status`. It omits `processed` while that equals `incremental`."""
+    running = []
+    for entry in body.get("snapshots", ()):
+        shards, stats = entry["shards_stats"], entry["stats"]
+        total_bytes = stats["incremental"]["size_in_bytes"]
+        done_bytes = stats.get("processed", {}).get("size_in_bytes", total_bytes)
+        progress = shards["done"] + shards["failed"], shards["total"], done_bytes, total_bytes
+        running.append(RunningSnapshot(entry["snapshot"], entry["repository"], *progress))
+    return tuple(running)
+
+
+def parse_policies(body: Json) -> dict[str, str]:
+    """Return the policy of each running snapshot that has one."""
     return {
-        entry["snapshot"]: ObservedSnapshot(
-            entry["snapshot"],
-            _parse_state(entry),
-            tuple(entry.get("indices", ())),
-            None,
-            None,
-            0,
-            0,
-            uuid=entry.get("uuid", ""),
-        )
+        entry["snapshot"]: str(policy)
+        for entry in body.get("snapshots", ())
+        for policy in entry.get("metadata", {}).values()
+    }
+
+
+def parse_snapshot_indices(body: Json) -> dict[str, tuple[str, ...]]:
+    """Return the indices by snapshot name. Most snapshots have the same ones, so they share the strings."""
+    return {entry["snapshot"]: tuple(map(sys.intern, entry.get("indices", ()))) for entry in body.get("snapshots", ())}
+
+
+def parse_snapshots(
+    body: Json, repository: str, cluster_uuid: str | None = None, *, has_indices: bool = False
+) -> dict[str, ObservedSnapshot]:
+    """Return snapshots by name, with the fields that were requested. `cluster_uuid` is the responding cluster's."""
+    return {
+        entry["snapshot"]: _parse_snapshot(entry, repository, cluster_uuid, has_indices=has_indices)
         for entry in body.get("snapshots", ())
     }
 
 
-def parse_snapshot_details(body: Json, cluster_uuid: str | None) -> dict[str, ObservedSnapshot]:
-    """Return snapshot details by name, without the indices. `cluster_uuid` identifies the responding cluster."""
-    return {entry["snapshot"]: _parse_snapshot(entry, cluster_uuid) for entry in body.get("snapshots", ())}
-
-
-def _parse_snapshot(entry: Json, cluster_uuid: str | None) -> ObservedSnapshot:
+def _parse_snapshot(entry: Json, repository: str, cluster_uuid: str | None, *, has_indices: bool) -> ObservedSnapshot:
     state = _parse_state(entry)
+    is_running = state is SnapshotState.RUNNING
     shards = entry.get("shards", {})
     source_uuid = (entry.get("metadata") or {}).get(_CLUSTER_UUID_KEY)
+    is_marked = None not in (source_uuid, cluster_uuid)
     return ObservedSnapshot(
         name=entry["snapshot"],
         state=state,
-        indices=(),
+        indices=tuple(entry.get("indices", ())) if has_indices else None,
         started_at=_parse_timestamp(entry.get("start_time_in_millis")),
-        ended_at=None if state is SnapshotState.RUNNING else _parse_timestamp(entry.get("end_time_in_millis")),
+        ended_at=None if is_running else _parse_timestamp(entry.get("end_time_in_millis")),
         shards=shards.get("total", 0),
-        failed_shards=shards.get("failed", 0),
+        failed_shards=0 if is_running else shards.get("failed", 0),  # Elasticsearch 7 counts the unfinished ones
         version=entry.get("version", ""),
         uuid=entry.get("uuid", ""),
-        foreign=None not in (source_uuid, cluster_uuid) and source_uuid != cluster_uuid,
+        foreign=is_marked and source_uuid != cluster_uuid,
+        is_own=is_marked and source_uuid == cluster_uuid,
+        repository=repository,
     )
 
 

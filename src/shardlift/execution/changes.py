@@ -171,7 +171,7 @@ async def _has_result(engine: Engine, result: ChangeResult | None) -> bool:
             voting = await engine.fetch_voting_config()
             return voting is None or (excluded in voting.excluded_names if excluded else not voting.excluded_names)
         case SnapshotResult(repository, name, exists):
-            return exists is any(snapshot.name == name for snapshot in await engine.list_snapshots(repository, ()))
+            return exists is bool(await engine.fetch_snapshots(repository, [name], indices=False))
         case RolloverResult(index):
             return await engine.indices.fetch_rollover_time_ms(index) is not None
         case IndexResult():

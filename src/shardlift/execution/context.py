@@ -9,6 +9,7 @@ from shardlift.errors import ShardliftError
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.requested_snapshots import RequestedSnapshots
+from shardlift.execution.task_snapshots import TaskSnapshots
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.guards import Check, StopGuard
 from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
@@ -24,6 +25,7 @@ from shardlift.model import (
     Policy,
     Strategy,
     SubStep,
+    Task,
     Wait,
 )
 from shardlift.model.observation import LARGE_CLUSTER_NODES
@@ -37,8 +39,6 @@ _MIN_POLL_INTERVAL_S = 0.1
 _MAX_POLL_INTERVAL_S = 2.0
 # Poll often during a boot: the whole task is waiting, and a refused connection costs the node nothing.
 BOOT_POLL_INTERVAL_S = 0.2
-# Observing the whole cluster puts load on it. Wait this many seconds for each second that an observation took.
-POLL_IDLE_FACTOR = 9
 
 
 class StepFailedError(ShardliftError):
@@ -127,6 +127,7 @@ class ClusterContext:
     host.
     `get_image`: returns the release with the given image ID.
     `read_host_command`: returns a policy's host command with its secret arguments.
+    `repeat_check`: returns the findings that would block a task after its snapshot.
     """
 
     journal: Journal
@@ -142,6 +143,7 @@ class ClusterContext:
     read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
     claim: ClusterClaim
     snapshots: RequestedSnapshots
+    repeat_check: Callable[[Task], Awaitable[tuple[Finding, ...]]]
 
 
 async def _skip_rate_adjustment(_moving: bool) -> None:
@@ -194,7 +196,7 @@ class StepContext:
     wait_for_access: Callable[[], Awaitable[None]]
     record_join: Callable[[], None]
     read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
-    snapshots: RequestedSnapshots
+    snapshots: TaskSnapshots
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()
     host_command_progress: Mapping[str, object] = field(default_factory=dict)

@@ -33,6 +33,8 @@ from shardlift.execution.nodes.absent_nodes import OutdatedChecksError
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
 from shardlift.execution.preparation import prepare_task, run_with_host_progress
 from shardlift.execution.procedures import create_procedure
+from shardlift.execution.running_snapshots import SnapshotFailedError
+from shardlift.execution.snapshot_stage import SnapshotStage
 from shardlift.execution.steps.safety_check import SharedShardError
 from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
@@ -123,6 +125,7 @@ class Executor:
             for number, batch in enumerate(self._task.plan.batches):
                 await self._wait_for_gates(batch)
                 if number == 0:
+                    await self._run_snapshot_stage(batch)
                     await self._activate_task()
                 await self._upgrade_batch(batch)
             return await self._finisher.succeed()
@@ -163,6 +166,17 @@ class Executor:
         if self._run.rows[first, SubStep.DATA_MIGRATION].begin:  # an earlier attempt failed here
             await context.journal.record_node_revert(self._task.id, first)
         await context.journal.mark_prepared(self._task.id)
+
+    async def _run_snapshot_stage(self, batch: tuple[NodePlan, ...]) -> None:
+        if self._task.plan.snapshot is None or not self._run.resume_state.is_batch_unstarted(batch):
+            return
+        stage = partial(SnapshotStage(self._run).run, partial(self._wait_for_gates, batch))
+        try:
+            await self._run_between_steps(stage)
+        except (SnapshotFailedError, StepFailedError) as error:
+            if await self._should_retry_later(error):
+                raise
+            await self._fail_unstarted_step(batch[0].name, SubStep.DATA_MIGRATION, error)
 
     async def _activate_task(self) -> None:
         """Mark the task as active, and prepare the cluster and its hosts.
@@ -366,7 +380,8 @@ class Executor:
         """
         if isinstance(error, AgentMismatchError):
             return self._has_stopped_node() and not await self._is_aborting()
-        if isinstance(error, StepFailedError) and not self._procedure.is_downtime_expected:  # it may have timed out
+        may_have_timed_out = isinstance(error, StepFailedError | SnapshotFailedError)
+        if may_have_timed_out and not self._procedure.is_downtime_expected:
             try:
                 await self._context.engine.fetch_nodes()
             except EngineError as engine_error:

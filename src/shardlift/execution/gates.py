@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.errors import EngineError
 from shardlift.execution.access_wait import AccessWait
-from shardlift.execution.context import POLL_IDLE_FACTOR, AbortedError, ClusterContext, StepFailedError, SuspendedError
+from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError, SuspendedError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import (
     BreachAction,
@@ -23,6 +23,7 @@ from shardlift.model import (
     make_pause_wait,
 )
 from shardlift.planning.gates import check_gates, report_unknown_gates
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _MAX_POLL_INTERVAL_S = 60.0
 

@@ -1,13 +1,33 @@
-"""The interface through which a task takes the snapshots that operators request while its canary waits."""
+"""The interface through which a task or a rebuild takes its own snapshots, and those that operators request."""
 
 from typing import Protocol
 
+from shardlift.store.snapshot_requests import SnapshotRequests
+
 
 class RequestedSnapshots(Protocol):
-    """Takes the requested snapshots under the task's lease. An error of a snapshot goes to its client."""
+    """Takes the requested snapshots under the cluster lease. The error of a snapshot is stored in its request."""
 
-    async def advance(self, task_id: str) -> str | None:
-        """Start the requested snapshots, and check those that have ended. Return the name of an unfinished one."""
+    @property
+    def requests(self) -> SnapshotRequests: ...
 
-    async def finish(self, task_id: str, *, cancel: bool = False) -> None:
-        """Close the requests without waiting. An unfinished snapshot stays marked, or is deleted with `cancel`."""
+    async def choose_name(self) -> str:
+        """Return an unused name for a snapshot that Shardlift requests itself."""
+
+    async def find_obstacle(self) -> str:
+        """Return why the old version could not restore a new snapshot, or an empty string. Raises EngineError."""
+
+    async def verify_repository(self, repository: str) -> str:
+        """Return why the repository fails verification, or an empty string. The result disqualifies no snapshot."""
+
+    async def advance(self, owner_id: str) -> str | None:
+        """Start the snapshots of a task or job, and check those that have ended. Return an unfinished one's name.
+
+        Raises EngineError if the cluster does not respond to the start of one that no operator has requested.
+        """
+
+    async def finish(self, owner_id: str, *, cancel: bool = False) -> None:
+        """Close the requests without waiting, and delete the unfinished snapshots.
+
+        One that an operator has requested is deleted only with `cancel`, and otherwise stays marked.
+        """

@@ -63,6 +63,8 @@ class TaskFinisher:
         )
         await self._run.record_recoveries()
         notes += await self._procedure.finish()
+        if failure := await self._run.snapshots.verify_repository():
+            notes += (f"{failure}; correct its settings for this version, because new snapshots can fail",)
         notes += await self._report_policy_errors()
         await self._run.upgrade_periods.record_task_end(succeeded=True)
         await context.journal.end_task(

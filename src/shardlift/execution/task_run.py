@@ -11,9 +11,11 @@ from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.access_wait import AccessWait
 from shardlift.execution.cluster_settings import apply_task_settings
 from shardlift.execution.context import ClusterContext, StepContext
+from shardlift.execution.fresh_snapshots import FreshSnapshots
 from shardlift.execution.host_work.host_command import get_host_command_progress
 from shardlift.execution.last_step import index_step_rows
 from shardlift.execution.nodes.resume_state import ResumeState
+from shardlift.execution.task_snapshots import TaskSnapshots
 from shardlift.execution.undo_log import UndoLog
 from shardlift.execution.upgrade_periods import UpgradePeriodRecorder
 from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, Wait, WaitKind
@@ -50,7 +52,13 @@ class TaskRun:
         self.context = context
         self.task = task
         self.undo_log = UndoLog(context.journal, context.engine, task.id, task.plan.removable_settings)
-        self.upgrade_periods = UpgradePeriodRecorder(context, task, self.undo_log)
+        description = f"Before the upgrade to {context.image.reference}"
+        repository = task.plan.snapshot.repository if task.plan.snapshot else ""
+        fresh = FreshSnapshots(
+            context.snapshots, context.engine, context.clock, context.settings, task.id, description, repository
+        )
+        self.snapshots = TaskSnapshots(fresh, context.journal, task)
+        self.upgrade_periods = UpgradePeriodRecorder(context, task, self.undo_log, self.snapshots)
         self.rows = index_step_rows(task)
         self.resume_state = ResumeState(
             task.id,
@@ -229,11 +237,11 @@ class TaskRun:
             wait_for_access=self.access_wait.wait,
             record_join=partial(self.access_wait.record_join, plan),
             read_host_command=context.read_host_command,
-            snapshots=context.snapshots,
+            snapshots=self.snapshots,
             policy=self.task.policy,
             also_down=self._also_down[plan.name],
             host_command_progress=get_host_command_progress(row.progress),
-            approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
+            approval_wait=row.waits if row.waits is not None and row.waits.is_for_canary else None,
             starts_first=self.task.plan.starts_first or (),
             is_restart=self.task.kind is TaskKind.REBOOTING,
             has_policies=self.task.plan.policies is not None,

@@ -4,11 +4,12 @@ The sub-step rows cannot tell this later: a retry or a revert overwrites their t
 """
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import ClusterContext
+from shardlift.execution.task_snapshots import TaskSnapshots
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import NodePlan, SubStep, Task, TaskKind
 from shardlift.model.host_report import parse_version
@@ -33,6 +34,7 @@ class UpgradePeriodRecorder:
     _context: ClusterContext
     _task: Task
     _undo_log: UndoLog
+    _snapshots: TaskSnapshots
     _is_recorded: bool = field(default=False, init=False)
     _started_at: datetime = field(init=False)
     _started_at_s: float = field(init=False)
@@ -71,6 +73,8 @@ class UpgradePeriodRecorder:
             return
         is_isolated = plan.canary and not plan.repair and plan.spare is None
         period = UpgradePeriod(old, new, len(context.cluster.nodes), context.clock.now(), is_isolated=is_isolated)
+        # They may have ended seconds ago, and so seem to overlap the period if the cluster's clock is ahead.
+        period = replace(period, checked_snapshots=tuple(own.uuid for own in await self._snapshots.list_restorable()))
         await context.journal.update_upgrade_periods(lambda periods: start_period(periods, period))
         self._is_recorded = not is_isolated
 

@@ -85,8 +85,7 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
                 engine,
                 engine.samples,
                 client,
-                ctx.cluster.abandoned,
-                ctx.cluster.snapshots.bucket,
+                ctx.cluster,
             ).compare_versions()
         except ShardliftError:
             raise

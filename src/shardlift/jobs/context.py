@@ -8,7 +8,7 @@ from shardlift.comparison.sandbox.sensitive_values import SensitiveValueCache
 from shardlift.errors import ShardliftError
 from shardlift.execution.context import AbortedError
 from shardlift.messages.remedy import get_commands
-from shardlift.model import Cluster, Image, ObservedSnapshot, Wait, WaitKind
+from shardlift.model import Cluster, Image, Wait, WaitKind
 from shardlift.model.job import Job
 from shardlift.model.stages import Stage
 from shardlift.model.wait import STAGES
@@ -19,6 +19,7 @@ RETRY_DELAY_S = 30.0
 """Seconds before a blocked hop is retried."""
 LONG_RETRY_DELAY_S = 3600.0
 """Seconds before a retry of work that is expensive for the hosts or the cluster, such as a failed rehearsal."""
+ABORT_TO_CHANGE_OPTIONS = ". To add an option, abort the upgrade and start it again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +27,6 @@ class JobContext:
     """Everything that a job needs to operate on a cluster while it holds the cluster lease.
 
     `stages`: the stages that this attempt has found to be finished.
-    `own_snapshots`: the snapshots that the job has started for its next hop, by name.
     """
 
     cluster: Cluster
@@ -36,7 +36,6 @@ class JobContext:
     snapshots: SnapshotService
     sensitive_values: SensitiveValueCache
     stages: list[Stage] = field(default_factory=list)
-    own_snapshots: dict[str, ObservedSnapshot] = field(default_factory=dict)
 
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)

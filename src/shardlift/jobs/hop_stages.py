@@ -9,14 +9,19 @@ from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, 
 from shardlift.execution.context import AbortedError
 from shardlift.execution.preparation import describe_preparation_wait
 from shardlift.execution.supervision import run_supervised
-from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
-from shardlift.jobs.snapshot_names import SnapshotStage
-from shardlift.jobs.snapshot_stages import choose_due_snapshot, take_snapshot_before_hop, take_snapshot_for_refused_hop
+from shardlift.jobs.context import (
+    ABORT_TO_CHANGE_OPTIONS,
+    LONG_RETRY_DELAY_S,
+    RETRY_DELAY_S,
+    JobContext,
+    format_error_with_remedy,
+)
 from shardlift.messages.remedy import Remedy, advise
-from shardlift.model import Cluster, Finding, Image, Severity, Task, TaskStatus, Wait, WaitKind
+from shardlift.model import Cluster, Finding, Image, Severity, TaskStatus, Wait, WaitKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import build_upgrade_intent
+from shardlift.planning.rules.fresh_snapshot import snapshot_possible
 from shardlift.planning.rules.registry import HOST_RULES
 from shardlift.store.database import StoreError
 
@@ -24,15 +29,6 @@ _STABILITY_POLL_S = 10.0
 _HOST_RETRY_DELAY_S = 300.0
 
 _log = structlog.get_logger(__name__)
-
-
-class _SnapshotFirstError(Exception):
-    """Raised instead of storing a hop that has passed its checks, with the snapshot to take first."""
-
-    def __init__(self, snapshot: str, task: Task) -> None:
-        super().__init__(snapshot)
-        self.snapshot = snapshot
-        self.stages = task.plan.stages
 
 
 def make_queue_wait(previous: Cluster) -> Wait:
@@ -73,9 +69,6 @@ async def wait_for_previous_hop(ctx: JobContext, job: Job) -> Wait | None:
 async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
     """Admit the task for the next hop, with all options of the original request.
 
-    A snapshot that is due starts only after the checks and the rehearsal have passed, because it can take hours. The
-    hop is admitted again afterward, and then reuses the packages and the rehearsal on the hosts.
-
     Checks first: whether any hop remains. May run twice: one transaction stores the task and counts the hop.
     """
     if (image := ctx.find_next_image(job)) is None:
@@ -97,30 +90,19 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
             reported = waits
 
     job = await ctx.jobs.get(job.id) or job  # with the results of a rebuild that has just finished
-    snapshot = choose_due_snapshot(ctx, job, SnapshotStage.HOP)
-    intent = build_upgrade_intent(ctx.cluster, job.request, snapshot_first=snapshot is not None)
-    save_task = partial(_store_hop, ctx, job, snapshot)
+    intent = build_upgrade_intent(ctx.cluster, job.request)
+    save_task = partial(ctx.journal.start_hop, job)
     try:
         admitting = ctx.admission.admit_task(
             ctx.cluster, image, intent, save_task=save_task, lease=ctx.journal.lease, stages=ctx.stages
         )
         task = await run_supervised(admitting, update_progress)
-    except _SnapshotFirstError as deferred:
-        ctx.stages.extend(deferred.stages)
-        return await take_snapshot_before_hop(ctx, job, image, deferred.snapshot)
     except FencedError, StoreError, AbortedError:
         raise
     except ShardliftError as error:
-        wait = await take_snapshot_for_refused_hop(ctx, job, image, error)
-        return wait or _handle_refused_hop(ctx, job, image, error)
+        return _handle_refused_hop(ctx, job, image, error)
     _log.info("upgrade path continues", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
     return None
-
-
-async def _store_hop(ctx: JobContext, job: Job, due_snapshot: str | None, task: Task) -> None:
-    if due_snapshot is not None:
-        raise _SnapshotFirstError(due_snapshot, task)
-    await ctx.journal.start_hop(job, task)
 
 
 def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
@@ -150,7 +132,8 @@ def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
     first = blocking[0]
     suffix = f". Further findings: {len(blocking) - 1}" if len(blocking) > 1 else ""
     cause = f"The rule {first.rule} reports for {first.subject} that {first.reason} ({first.evidence})"
-    return Remedy(f"{cause}. Remedy: {first.remedy}{suffix}", first.commands)
+    remedy = first.remedy + (ABORT_TO_CHANGE_OPTIONS if first.rule == snapshot_possible.id else "")
+    return Remedy(f"{cause}. Remedy: {remedy}{suffix}", first.commands)
 
 
 def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | None:

@@ -3,28 +3,23 @@
 This module finds the snapshot that backs up each index, and the source of each searchable snapshot index.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
 
 from shardlift.model.image import Version
-from shardlift.model.observation import Observation, ObservedBackup, ObservedIndex, RollbackBackups
-from shardlift.model.snapshot import ObservedRepository, ObservedSnapshot, SnapshotState, VerificationStatus
-from shardlift.model.upgrade_periods import (
-    UpgradePeriods,
-    can_restore,
-    end_isolation,
-    list_current_versions,
-    mark_required_versions,
-    reconcile_periods,
-)
+from shardlift.model.observation import Observation, ObservedBackup, RollbackBackups
+from shardlift.model.snapshot import ObservedRepository, ObservedSnapshot, Restore, SnapshotState, VerificationStatus
+from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.upgrade_periods import can_restore, list_current_versions
 
 REPOSITORY = "shardlift"
 """The name of the snapshot repository in clusters created by Shardlift."""
 
 # Snapshot timestamps come from a clock that updates every 200 ms, or less often on a busy master.
 _CLOCK_LAG = timedelta(seconds=1)
-_NEVER = datetime.min.replace(tzinfo=UTC)
+_EXPLAINED_MAX = 5  # the indices of this many snapshots are read even if they cannot count, to tell an operator why
 # The index settings that hold a mounted snapshot's name and UUID, in Elasticsearch and in OpenSearch.
 _MOUNT_SETTINGS = (
     ("index.store.snapshot.snapshot_name", "index.store.snapshot.snapshot_uuid"),
@@ -33,13 +28,46 @@ _MOUNT_SETTINGS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Restore:
-    """The snapshot that an index was restored from. `index` is its name in that snapshot."""
+class IndexLifetime:
+    """What distinguishes an index from others with the same name. The times are Unix times, and None if unknown.
 
-    at: datetime
-    repository: str
-    snapshot: str
-    index: str
+    No engine reports the index IDs in a snapshot, so times are compared instead.
+    """
+
+    created_at_s: float | None = None
+    replaced_at_s: float | None = None
+    restore: Restore | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotNeeds:
+    """What a decision needs from the repositories before it is final.
+
+    `unread`: the snapshots that may change it, but lack their details or indices. The most important comes first.
+    `selected`: the repository and name of each snapshot that it relies on.
+    """
+
+    unread: Sequence[ObservedSnapshot] = ()
+    selected: Collection[tuple[str, str]] = ()
+
+    @classmethod
+    def from_matches(cls, matches: Sequence[BackupMatch]) -> SnapshotNeeds:
+        unread = {(entry.repository, entry.name): entry for match in matches for entry in match.unread}
+        selected = {(backup.repository, backup.snapshot) for match in matches for backup in match.backups.values()}
+        return cls(list(unread.values()), selected)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupMatch:
+    """The latest usable snapshot of each index.
+
+    `unusable`: for an index without a backup, why a snapshot that lists it does not count.
+    `unread`: the snapshots that may hold a newer backup, but lack their details or indices. The newest comes first.
+    """
+
+    backups: dict[str, ObservedBackup] = field(default_factory=dict)
+    unusable: dict[str, str] = field(default_factory=dict)
+    unread: list[ObservedSnapshot] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,92 +139,89 @@ def exclude_lost_mounts(observation: Observation, lost: Sequence[Mount]) -> Obse
     )
 
 
-def choose_default_repository(repositories: Sequence[ObservedRepository], bucket: str) -> ObservedRepository | None:
-    """Return the repository to use on an adopted cluster, or None if the choice is ambiguous.
-
-    A repository with the same name as the bucket is preferred, followed by one named `shardlift`. Otherwise, a
-    repository is chosen if it is the cluster's only writable repository or its only repository.
-    """
-    by_name = {repo.name: repo for repo in repositories}
-    candidates = [repo for repo in repositories if not repo.read_only] or repositories
-    return by_name.get(bucket) or by_name.get(REPOSITORY) or (candidates[0] if len(candidates) == 1 else None)
+def list_index_lifetimes(observation: Observation) -> dict[str, IndexLifetime]:
+    lifetimes = {}
+    for index in observation.indices:
+        # A restored index keeps its creation date. A mounted index recovers from its snapshot on every start.
+        restore = None if index.is_searchable_snapshot else observation.restores.get(index.name)
+        lifetimes[index.name] = IndexLifetime(index.created_at_s, restore=restore)
+    return lifetimes
 
 
 def add_backups(
     observation: Observation,
     repositories: Sequence[ObservedRepository],
-    snapshots: Mapping[str, Iterable[ObservedSnapshot]],
-    restores: Mapping[str, Restore],
-    periods: UpgradePeriods = (),
-) -> Observation:
-    """Return the observation with the latest valid backup of each index, also for a return to the oldest version.
-
-    `snapshots` is keyed by repository, and `restores` by index.
-    """
-    nodes = observation.nodes
-    periods = reconcile_periods(periods, nodes)
-    if _has_canary_shards(observation, periods):
-        periods = end_isolation(periods, None)
-    marked = {repository: mark_required_versions(listed, periods, nodes) for repository, listed in snapshots.items()}
-    versions = list_current_versions(periods, nodes)
-    result = _match_backups(observation, repositories, marked, restores, versions[-1] if versions else None)
-    if len(versions) <= 1:
-        return result
-    backups = _match_backups(observation, (), marked, restores, versions[0]).backups
-    is_estimated = any(period.is_estimated and period.until is None for period in periods)
-    return replace(result, rollback_backups=RollbackBackups(versions[0], backups, is_estimated))
-
-
-def _has_canary_shards(observation: Observation, periods: UpgradePeriods) -> bool:
-    """Return whether a canary that should be empty holds shards, because another client removed its exclusion."""
-    isolated = {period.new for period in periods if period.is_isolated}
-    return any(node.version in isolated and observation.get_node_copies(node.name) for node in observation.nodes)
-
-
-def _match_backups(
-    observation: Observation,
-    repositories: Sequence[ObservedRepository],
-    snapshots: Mapping[str, Iterable[ObservedSnapshot]],
-    restores: Mapping[str, Restore],
-    version: Version | None,
-) -> Observation:
-    """Return the observation with the latest snapshot of each index that `version` can restore."""
-    remaining = {index.name: index for index in observation.indices}
-    backups: dict[str, ObservedBackup] = {}
-    uncounted: dict[str, str] = {}
-    partial: dict[str, str] = {}
-    unverified: set[str] = set()
-    pairs = [(repository, entry) for repository, listed in snapshots.items() for entry in listed]
-    for repository, snapshot in sorted(pairs, key=lambda pair: _get_sort_key(pair[1]), reverse=True):
-        exclusion = _find_exclusion_reason(snapshot, version)
-        for name in remaining.keys() & snapshot.indices:
-            problem = exclusion or _find_index_mismatch(repository, snapshot, remaining[name], restores.get(name))
-            if problem is None and snapshot.state is SnapshotState.SUCCESS:
-                backups[name] = ObservedBackup(snapshot.name, snapshot.ended_at, repository, partial.get(name, ""))
-                if snapshot.verification is VerificationStatus.UNVERIFIED:
-                    unverified.add(repository)
-                del remaining[name]
-                continue
-            if problem is None and snapshot.state is SnapshotState.PARTIAL:
-                partial.setdefault(name, snapshot.name)
-            uncounted.setdefault(name, f"{snapshot.name} {problem or f'is {snapshot.state}'}")
-    return replace(
+    snapshots: Iterable[ObservedSnapshot],
+    marks: SnapshotMarks,
+) -> tuple[Observation, SnapshotNeeds]:
+    """Add the latest valid backup of each index, also for a return to the oldest version."""
+    marked = marks.mark_snapshots(snapshots)
+    indices = list_index_lifetimes(observation)
+    versions = list_current_versions(marks.periods, marks.nodes)
+    latest = match_backups(indices, marked, versions[-1] if versions else None)
+    matches, rollback = [latest], None
+    if versions[1:]:
+        oldest = match_backups(indices, marked, versions[0])
+        is_estimated = any(period.is_estimated and period.until is None for period in marks.periods)
+        matches, rollback = [latest, oldest], RollbackBackups(versions[0], oldest.backups, is_estimated)
+    unverified = {backup.repository for backup in latest.backups.values() if not backup.is_verified}
+    result = replace(
         observation,
-        snapshotted_indices=frozenset(backups),
-        backups=backups,
-        unusable_backups={name: reason for name, reason in uncounted.items() if name in remaining},
+        snapshots=tuple(marked),
+        snapshotted_indices=frozenset(latest.backups),
+        backups=latest.backups,
+        unusable_backups=latest.unusable,
+        rollback_backups=rollback,
         repositories=tuple(
             replace(repo, unverified=repo.name in unverified and not repo.read_only) for repo in repositories
         ),
     )
+    return result, SnapshotNeeds.from_matches(matches)
 
 
-def _get_sort_key(snapshot: ObservedSnapshot) -> tuple[datetime, datetime]:
-    """Return a key that sorts snapshots by start time.
+def match_backups(
+    indices: Mapping[str, IndexLifetime], snapshots: Sequence[ObservedSnapshot], version: Version | None
+) -> BackupMatch:
+    """Find the latest snapshot of each index that `version` can restore. The snapshots are marked, and newest first."""
+    match = BackupMatch()
+    remaining = dict(indices)
+    partial: dict[str, str] = {}
+    newer: ObservedSnapshot | None = None
+    first_created_s = _find_first_creation_s(remaining)
+    for position, snapshot in enumerate(snapshots):
+        newer = snapshot if snapshot.started_at else newer
+        is_explained = position < _EXPLAINED_MAX
+        if not remaining or (not is_explained and newer and _is_taken_before(newer, first_created_s)):
+            break
+        exclusion = _find_exclusion_reason(snapshot, version)
+        if snapshot.indices is None:
+            may_count = exclusion is None and snapshot.state is SnapshotState.SUCCESS
+            if may_count or (is_explained and snapshot.state is not SnapshotState.FAILED):
+                match.unread.append(snapshot)
+            continue
+        count = len(remaining)
+        for name in remaining.keys() & snapshot.indices:
+            problem = exclusion or _find_index_mismatch(snapshot, name, remaining[name])
+            if problem is None and snapshot.state is SnapshotState.SUCCESS:
+                match.backups[name] = _make_backup(snapshot, partial.get(name, ""))
+                match.unusable.pop(name, None)
+                del remaining[name]
+                continue
+            if problem is None and snapshot.state is SnapshotState.PARTIAL:
+                partial.setdefault(name, snapshot.name)
+            match.unusable.setdefault(name, f"{snapshot.name} {problem or f'is {snapshot.state}'}")
+        if len(remaining) < count:
+            first_created_s = _find_first_creation_s(remaining)
+    return match
 
-    The start time, rather than the end time, determines which documents a snapshot contains.
-    """
-    return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
+
+def _find_first_creation_s(indices: Mapping[str, IndexLifetime]) -> float:
+    return min((index.created_at_s or -math.inf for index in indices.values()), default=math.inf)
+
+
+def _make_backup(snapshot: ObservedSnapshot, newer_partial: str) -> ObservedBackup:
+    is_verified = snapshot.verification is VerificationStatus.PASSED
+    return ObservedBackup(snapshot.name, snapshot.started_at, snapshot.repository, newer_partial, is_verified)
 
 
 def _find_exclusion_reason(snapshot: ObservedSnapshot, version: Version | None) -> str | None:
@@ -208,33 +233,28 @@ def _find_exclusion_reason(snapshot: ObservedSnapshot, version: Version | None) 
     if snapshot.verification is VerificationStatus.FAILED:
         return "may be incomplete, because its repository failed verification"
     if version and not can_restore(version, snapshot):
-        return f"needs version {snapshot.required_version}"
+        return f"needs version {snapshot.required_version or snapshot.version}"
     return None
 
 
-def _find_index_mismatch(
-    repository: str, snapshot: ObservedSnapshot, index: ObservedIndex, restore: Restore | None
-) -> str | None:
-    """Check that the snapshot contains this index, rather than another index with the same name.
-
-    Returns a description of the possible mismatch, or None if the index matches. No engine reports the index IDs in a
-    snapshot, so timestamps are compared instead.
-    """
+def _find_index_mismatch(snapshot: ObservedSnapshot, name: str, index: IndexLifetime) -> str | None:
+    """Return why the snapshot may contain another index with the same name, or None if it contains this one."""
     if snapshot.state is SnapshotState.RUNNING:
         return "is still running"
     if snapshot.started_at is None or snapshot.ended_at is None:
         return "could not be read"
-    created = index.settings.get("index.creation_date", "")
-    if created.isdecimal() and _is_taken_before(snapshot, int(created) / 1000):
-        return f"was taken before {index.name} was created"
-    # A restored index keeps its original creation date. A mounted index recovers from its snapshot on every start.
-    if restore is not None and not index.is_searchable_snapshot:
-        origin = (restore.repository, restore.snapshot, restore.index) == (repository, snapshot.name, index.name)
-        if not origin and _is_taken_before(snapshot, restore.at.timestamp()):
-            return f"was taken before {index.name} was restored from {restore.snapshot}"
+    if index.created_at_s is not None and _is_taken_before(snapshot, index.created_at_s):
+        return f"was taken before {name} was created"
+    if index.replaced_at_s is not None and snapshot.ended_at.timestamp() > index.replaced_at_s:
+        return f"was taken after {name} was rebuilt"
+    if (restore := index.restore) is not None:
+        is_source = (restore.repository, restore.snapshot, restore.index) == (snapshot.repository, snapshot.name, name)
+        if not is_source and _is_taken_before(snapshot, restore.at.timestamp()):
+            return f"was taken before {name} was restored from {restore.snapshot}"
     return None
 
 
 def _is_taken_before(snapshot: ObservedSnapshot, timestamp_s: float) -> bool:
-    started, ended = _get_sort_key(snapshot)
-    return min(started + _CLOCK_LAG, ended).timestamp() < timestamp_s
+    assert snapshot.started_at is not None, "the caller has its details"
+    latest_start = snapshot.started_at + _CLOCK_LAG
+    return min(latest_start, snapshot.ended_at or latest_start).timestamp() < timestamp_s

@@ -27,7 +27,6 @@ class FindingTag(StrEnum):
     PATH_WILL_WAIT = "path_will_wait"
     NO_OLD_PACKAGE = "no_old_package"
     TARGET_IMPOSSIBLE = "target_impossible"
-    SNAPSHOT_REQUIRED = "snapshot_required"
     KEEPS_CONTAINER = "keeps_container"
 
 

@@ -123,7 +123,7 @@ class Job:
             ended_at=self.ended_at,
             waits=wait,
             reindex=self.request.reindex,
-            snapshot=self.request.snapshot,
+            snapshot=self.request.snapshot is not False,
             group_id=self.group_id,
         )
 

@@ -14,7 +14,7 @@ from functools import cached_property
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.readiness import Readiness
-from shardlift.model.snapshot import ObservedRepository
+from shardlift.model.snapshot import ObservedRepository, ObservedSnapshot, Restore
 
 LARGE_CLUSTER_NODES = 12
 """From this many nodes on, it pays to read parts of the cluster's state, even if that takes more requests."""
@@ -24,6 +24,9 @@ OPENSEARCH_LEADER = "index.plugins.replication.follower.leader_index"
 
 NEW_COPY_REASONS = frozenset({"INDEX_CREATED", "REPLICA_ADDED"})
 """The engine's reasons for a shard copy that has never been started."""
+
+CLOSED_SHARDS = Version(7, 2, 0)
+"""In earlier versions, closed indices have no shards and make requests fail."""
 
 _LEASE_SHARE = 0.05
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
@@ -285,6 +288,12 @@ class ObservedIndex:
     system: bool = False
 
     @property
+    def created_at_s(self) -> float | None:
+        """The Unix time at which the index was created, or None if unknown."""
+        created_ms = self.settings.get("index.creation_date", "")
+        return int(created_ms) / 1000 if created_ms.isdecimal() else None
+
+    @property
     def has_segment_replication(self) -> bool:
         """Whether replicas copy segments from their primary instead of indexing themselves."""
         return self.settings.get("index.replication.type", "").upper() == "SEGMENT"
@@ -373,13 +382,15 @@ class VotingConfig:
 class ObservedBackup:
     """The latest successful snapshot of an index.
 
-    `partial_snapshot` names a newer snapshot with missing shards, if any.
+    `started_at` determines its age, because it has no later writes. `partial_snapshot` names a newer snapshot with
+    missing shards, if any.
     """
 
     snapshot: str
-    ended_at: datetime | None
+    started_at: datetime | None
     repository: str = ""
     partial_snapshot: str = ""
+    is_verified: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,8 +430,10 @@ class Observation:
     `readiness`: None unless requested.
     `unusable_backups`: for an index without a backup, why a snapshot that lists it does not count.
     `rollback_backups`: None unless the cluster runs several versions. `backups` may then need the newest one.
+    `snapshots`: the snapshots that can be backups, newest first. Only those that `backups` needed have been read.
+    `restores`: the snapshot that each index was restored from, as far as the engine still knows.
     `lost_mounts`: the mounted indices whose source snapshot was not found, each with that snapshot's name.
-    `missing_privileges`: the restore and rollback privileges that the account lacks, or None unless requested.
+    `missing_privileges`: the account's missing snapshot, restore and rollback privileges, or None unless requested.
     `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
     """
 
@@ -449,6 +462,8 @@ class Observation:
     policies: PolicyStatus = field(default_factory=PolicyStatus)
     delayed_indices: Mapping[str, str] = field(default_factory=dict)
     lost_mounts: Mapping[str, str] = field(default_factory=dict)
+    snapshots: tuple[ObservedSnapshot, ...] = ()
+    restores: Mapping[str, Restore] = field(default_factory=dict)
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 
@@ -460,6 +475,10 @@ class Observation:
     @property
     def oldest_node(self) -> ObservedNode:
         return find_oldest_node(self.nodes)
+
+    @property
+    def has_closed_shards(self) -> bool:
+        return all(node.engine is EngineKind.OPENSEARCH or node.version >= CLOSED_SHARDS for node in self.nodes)
 
     @cached_property
     def copies_by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:

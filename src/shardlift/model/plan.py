@@ -221,16 +221,20 @@ class ForcedZones:
 class PriorSnapshots:
     """The latest snapshots of all indices when an upgrade started.
 
-    `snapshots`: their names, newest first. `ended_at`: when the oldest ended. `missing`: how many indices had none.
-    `missing_sample`: some of those indices, by which a later snapshot of them is recognized.
-    `has_mounts`: whether there were mounted indices, which also need their source snapshots.
+    `snapshots`: their names, newest first. `taken_at`: the time of the oldest. `missing`: how many indices had none.
     """
 
     snapshots: tuple[str, ...]
-    ended_at: datetime | None = None
+    taken_at: datetime | None = None
     missing: int = 0
-    missing_sample: tuple[str, ...] = ()
-    has_mounts: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedSnapshot:
+    """The repository for an upgrade's snapshots. Unless one `is_required`, the upgrade continues if it fails."""
+
+    repository: str
+    is_required: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +261,7 @@ class Plan:
     `findings`: the warnings from the admission check.
     `stages`: the stages before the task, such as the rehearsal.
     `backup`: the snapshots from before an upgrade. It is None without indices, and in stored plans that lack the field.
+    `snapshot`: None unless the task takes snapshots. `rule_options` shows whether the operator has waived them.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
     `policies`: the status of the lifecycle policies before the task, or None if no index had one.
@@ -283,6 +288,7 @@ class Plan:
     findings: tuple[Finding, ...] = ()
     stages: tuple[Stage, ...] = ()
     backup: PriorSnapshots | None = None
+    snapshot: PlannedSnapshot | None = None
     removable_settings: tuple[str, ...] = ()
     rule_options: RuleOptions = field(default_factory=RuleOptions)
     policies: PolicyStatus | None = None
@@ -295,6 +301,12 @@ class Plan:
     def stage_problems(self) -> tuple[Stage, ...]:
         """The stages that did not succeed on every node."""
         return tuple(stage for stage in self.stages if stage.has_problem)
+
+    @property
+    def needs_complete_snapshot(self) -> bool:
+        """Whether the task must check after its snapshot that every index is in one."""
+        is_check_deferred = self.rule_options.backup_check and bool(self.rule_options.snapshot)
+        return self.snapshot is not None and (is_check_deferred or (self.downtime and self.keeps is None))
 
     @property
     def canary(self) -> NodePlan | None:

@@ -98,6 +98,7 @@ class Rebuild:
     `blocks_writes`: client writes fail until the new index is complete.
     `uuid`: identifies the old index if the new one has the same name, or if there is no new one.
     `rollover`: the alias or data stream that is rolled over first, because the index is its write index.
+    `created_at_s`: the Unix time at which the old index was created, or None if unknown.
     """
 
     index: str
@@ -107,6 +108,7 @@ class Rebuild:
     blocks_writes: bool = True
     uuid: str | None = None
     rollover: str | None = None
+    created_at_s: float | None = field(default=None, compare=False)
 
     @property
     def in_place(self) -> bool:
@@ -124,11 +126,13 @@ class RebuildResult:
 
     `new`: the index that now has the documents, or None if no index has.
     `warning`: what the operator must know about it, or empty.
+    `created_at_s`: see `Rebuild`. It shows which of an upgrade's snapshots should have the old index.
     """
 
     index: str
     new: str | None
     warning: str = ""
+    created_at_s: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,10 +154,13 @@ class ReindexPlan:
 
     `findings`: the indices that Shardlift cannot rebuild, each with a remedy.
     `not_in_snapshot`: the indices to rebuild that are not in any snapshot, or None if unknown.
+    `repository`, `snapshot_blocker`: where the snapshot before the rebuilds goes, or else why it is impossible.
     `warnings`: what to do before the rebuild, such as extending a role.
     """
 
     rebuilds: tuple[Rebuild, ...]
     findings: tuple[Finding, ...] = ()
     not_in_snapshot: tuple[str, ...] | None = None
+    repository: str = ""
+    snapshot_blocker: Finding | None = None
     warnings: tuple[Finding, ...] = ()

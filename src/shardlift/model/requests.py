@@ -97,7 +97,6 @@ class UpgradeRequest(TaskOptions):
     `upgrade_type`: the CSS type, which is `same` (a newer image of the same version), `cross` (another version of the
     same engine), `cross-engine`, or None for any.
     `via`: images that the upgrade path must include, in order.
-    `snapshot`: take a snapshot first, and again if a later hop needs one.
     `reindex`: rebuild the indices that the next hop cannot open.
     `system_indices`: with `reindex`, also rebuild OpenSearch's system and plugin indices.
     """
@@ -108,7 +107,6 @@ class UpgradeRequest(TaskOptions):
     _: KW_ONLY
     upgrade_type: str | None = None
     via: tuple[str, ...] = ()
-    snapshot: bool = False
     reindex: bool = False
     system_indices: bool = False
 
@@ -117,14 +115,11 @@ class UpgradeKind(StrEnum):
     """The form in which an upgrade request is stored.
 
     TASK: a single task.
-    PATH: a job that starts together with the task of its first hop.
-    GROUP: one job for each cluster. A job starts its first task later, once the snapshot is taken or the previous
-    cluster is upgraded.
+    PATH: a job that starts together with the task of its first hop, or without a task if a rebuild comes first.
     """
 
     TASK = auto()
     PATH = auto()
-    GROUP = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +199,8 @@ class Intent(TaskOptions):
     `discards_data`: nodes rejoin with an empty disk, without being evacuated first.
     `zones`: the requested zone change.
     `hosts`: the new host of each node that moves.
-    `snapshot_first`, `rebuilds_first`: the check assumes that a snapshot, or a rebuild of old indices, comes first.
+    `rebuilds_first`: the check assumes that a rebuild of old indices comes first.
+    `is_runbook`: an operator sends the requests with another account, and saves no rollback data.
     `node_downtime_s`: how long a node was down in the cluster's previous task, or None if unknown.
     `failed_comparisons`: see `RuleInput`.
     `down_nodes`: the nodes that the task repairs, if they are known. A restart does not wait for their rehearsal.
@@ -217,8 +213,8 @@ class Intent(TaskOptions):
     discards_data: bool = False
     zones: ZoneChange | None = None
     hosts: Mapping[str, str] = field(default_factory=dict)
-    snapshot_first: bool = False
     rebuilds_first: bool = False
+    is_runbook: bool = False
     node_downtime_s: float | None = None
     failed_comparisons: Mapping[str, Finding] = field(default_factory=dict)
     down_nodes: frozenset[str] = frozenset()
@@ -229,12 +225,11 @@ class Intent(TaskOptions):
         return self.kind is not TaskKind.REBOOTING and not self.policy.is_operator_managed
 
 
-def build_upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first: bool = False) -> Intent:
-    """Build the intent for one upgrade hop. With `snapshot_first`, rules may assume that a snapshot will be taken."""
+def build_upgrade_intent(cluster: Cluster, request: UpgradeRequest) -> Intent:
+    """Build the intent for one upgrade hop."""
     return Intent(
         kind=TaskKind.UPGRADING,
         strategy=Strategy.IN_PLACE if request.policy.downtime else request.strategy or cluster.strategy,
-        snapshot_first=snapshot_first,
         **extract_options(request, TaskOptions),
     )
 

@@ -3,13 +3,15 @@
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 
 from shardlift.model.image import Version
 from shardlift.model.release_order import is_newer
 
 RUNNING_SNAPSHOT = "running_snapshot"
 """The evidence key of an approval wait that names the snapshot which an approval would wait for."""
+CREATE_SNAPSHOT = "cluster:admin/snapshot/create"
+"""The privilege to take a snapshot, in both engines."""
 WEEKDAYS = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
 FREQUENCIES = ("DAY", *WEEKDAYS)
 _PERIOD = re.compile(r"([01]\d|2[0-3]):00 GMT([+-])(0\d|1[0-4]):([0-5]\d)")
@@ -50,18 +52,19 @@ class VerificationResult:
 class ObservedSnapshot:
     """A snapshot, as reported by the engine.
 
-    Timestamps are None unless its details were fetched, and `ended_at` is also None while it is running.
+    Timestamps are None unless its details were fetched, and `ended_at` is also None while it is running. `indices` is
+    None unless they were fetched too, because the index names of a large repository take hundreds of megabytes.
 
     `version`: the engine version that took it, or empty if unknown. Newer Elasticsearch releases report a range, such
     as `8.12.0-8.12.2`.
-    `foreign`: Shardlift took it from a different cluster.
+    `is_own`, `foreign`: Shardlift took it from this cluster, or from a different one.
     `unsafe`: it may contain files from the history that a rollback abandoned.
     `required_version`: the version that a restore may need, if it is from an upgrade or newer than a node.
     """
 
     name: str
     state: SnapshotState
-    indices: tuple[str, ...]
+    indices: tuple[str, ...] | None
     started_at: datetime | None
     ended_at: datetime | None
     shards: int
@@ -72,6 +75,13 @@ class ObservedSnapshot:
     unsafe: bool = False
     verification: VerificationStatus = VerificationStatus.UNVERIFIED
     required_version: str = ""
+    repository: str = ""
+    is_own: bool = False
+
+    @property
+    def lacks_details(self) -> bool:
+        """Whether its details have yet to be fetched. A snapshot whose details are unreadable counts as failed."""
+        return self.started_at is None and self.state is not SnapshotState.FAILED
 
     def can_restore_into(self, version: Version) -> bool:
         """Return whether this is a complete and trustworthy backup of the cluster, and not too new for `version`.
@@ -89,6 +99,46 @@ class ObservedSnapshot:
 
 
 @dataclass(frozen=True, slots=True)
+class RunningSnapshot:
+    """The progress of a snapshot. `policy` is the SLM or SM policy that has started it, if any.
+
+    The byte counts cover only the shards that have started, and only the files that the repository does not have yet.
+    """
+
+    name: str
+    repository: str
+    shards_done: int = 0
+    shards: int = 0
+    done_bytes: int = 0
+    total_bytes: int = 0
+    policy: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """The snapshot that an index was restored from. `index` is its name in that snapshot."""
+
+    at: datetime
+    repository: str
+    snapshot: str
+    index: str
+
+
+class RepositoryWriter(Enum):
+    """Who has last written to a repository.
+
+    OTHER_CLUSTER: the latest snapshot that Shardlift has marked is another cluster's, whatever has followed it.
+    OTHER_TOOL: the latest snapshot has no mark, so it can belong to any cluster.
+    """
+
+    UNKNOWN = auto()
+    NOBODY = auto()
+    THIS_CLUSTER = auto()
+    OTHER_CLUSTER = auto()
+    OTHER_TOOL = auto()
+
+
+@dataclass(frozen=True, slots=True)
 class ObservedRepository:
     """A snapshot repository, as reported by the engine.
 
@@ -96,6 +146,10 @@ class ObservedRepository:
     `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned.
     `verification`: the latest recorded result, if any.
     `unverified`: it holds an index backup that no verification has covered.
+    `type`: the engine's name for its storage, such as `fs` or `s3`.
+    `is_broken`: the engine has failed to list its snapshots. `problem` has the error.
+    `has_policy`: one of the cluster's SLM or SM policies writes to it.
+    `location`: its storage location. It is read only if the cluster has verification results or rollbacks.
     """
 
     name: str
@@ -104,6 +158,20 @@ class ObservedRepository:
     unsafe: bool = False
     verification: VerificationResult | None = None
     unverified: bool = False
+    type: str = "fs"
+    is_broken: bool = False
+    has_policy: bool = False
+    writer: RepositoryWriter = RepositoryWriter.UNKNOWN
+    location: str = ""
+
+    @property
+    def is_source_only(self) -> bool:
+        """Whether its snapshots restore only the documents' `_source`, and no searchable index."""
+        return self.type == "source"
+
+    @property
+    def can_receive_backups(self) -> bool:
+        return not (self.read_only or self.is_source_only)
 
     @property
     def has_failed_verification(self) -> bool:
@@ -113,7 +181,7 @@ class ObservedRepository:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot in Shardlift's repository, with its stored metadata. `id` is derived from the cluster and name.
+    """A snapshot with the metadata that Shardlift has stored. `id` is derived from the cluster and name.
 
     `skipped`: the objects that could not be saved with it. Only set for a snapshot that was just started.
     `verification_error`: why the repository's latest verification failed or could not run.
@@ -133,7 +201,8 @@ class Snapshot:
 class SnapshotSettings:
     """The snapshot configuration of a cluster.
 
-    `enabled` turns the snapshot feature on. `bucket`, `base_path` and `agency` are only reported back to clients.
+    `enabled` turns the snapshot feature on. `bucket` is the chosen repository, if the cluster has one of that name.
+    `base_path` and `agency` are only reported back to clients.
     `max_snapshot_rate` and `max_restore_rate` are in bytes per second per node, such as `40mb`, or empty for the
     engine's default.
 

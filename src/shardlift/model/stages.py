@@ -31,3 +31,5 @@ class Stage:
 
 
 CHECK_STAGE = Stage("Check", "the cluster is ready")
+SNAPSHOT_STAGE = "Snapshot"
+"""The name of the stages that a task adds itself, after its request has ended."""

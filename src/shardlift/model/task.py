@@ -15,6 +15,7 @@ from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
+from shardlift.model.stages import Stage
 from shardlift.model.sub_step import SubStep
 from shardlift.model.wait import Wait, WaitKind, make_pause_wait
 
@@ -173,6 +174,8 @@ class Task:
     `hold_until`: the start of the maintenance window that the task is waiting for.
     `between_nodes`: the condition that delays the next node. It is also set while the cluster is unreachable.
     `approved`: whether the canary may receive shards.
+    `approval_pending`: whether an operator has approved it, but a new snapshot must be complete first.
+    `snapshot_stages`: the results of the task's snapshots.
     `rejected`: whether an operator has requested that the canary be reverted to its old version.
     `resumed_at`: when its latest wait ended, for example through an approval or a retry.
     `to_prepare`: the pending host preparation, or None once the hosts are prepared. Until then, `at_rest` is true.
@@ -199,6 +202,8 @@ class Task:
     policy: Policy = field(default_factory=Policy)
     paused: bool = False
     approved: bool = False
+    approval_pending: bool = False
+    snapshot_stages: tuple[Stage, ...] = ()
     rejected: bool = False
     at_rest: bool = False
     hold_until: datetime | None = None
@@ -212,6 +217,11 @@ class Task:
     @property
     def mode(self) -> Mode:
         return _RECOVERY_MODES.get(self.kind, Mode.FULL_RESTART if self.plan.downtime else Mode.ROLLING)
+
+    @property
+    def stages(self) -> tuple[Stage, ...]:
+        """The finished stages, such as the rehearsal and the snapshots."""
+        return *self.plan.stages, *self.snapshot_stages
 
     @cached_property
     def total(self) -> tuple[str, ...]:
@@ -256,7 +266,8 @@ class Task:
         running = (row for row in self.steps if row.status is StepStatus.RUNNING)
         wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
         # The runner only notices a decision or a new policy at its next poll.
-        is_over = {WaitKind.APPROVAL: self.approved or self.rejected, WaitKind.GATES: self.policy.gates is None}
+        is_decided = self.approved or self.approval_pending or self.rejected
+        is_over = {WaitKind.APPROVAL: is_decided, WaitKind.GATES: self.policy.gates is None}
         return None if wait and is_over.get(wait.kind) else wait
 
     @property

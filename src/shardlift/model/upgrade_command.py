@@ -16,6 +16,7 @@ def format_upgrade_command(ref: str, body: Mapping[str, Any], extra_flag: str) -
     valued = [
         *(("--via", via) for via in body["via"]),
         ("--strategy", body["strategy"]),
+        ("--repository", body.get("repository")),
         ("--batch-size", body["batch_size"] > 1 and body["batch_size"]),
         *(("--gate", f"{name}={value}") for name, value in (policy.get("gates") or {}).items()),
         *(("--window", window) for window in policy.get("windows", ())),
@@ -27,6 +28,7 @@ def format_upgrade_command(ref: str, body: Mapping[str, Any], extra_flag: str) -
         "--canary": policy["canary"],
         "--no-canary": policy["canary"] is False,
         "--no-rehearse": body["rehearse"] is False,
+        "--no-snapshot": body.get("snapshot") is False,
         "--by-hand": policy.get("by_hand"),
         **{f"--{name.replace('_', '-')}": body.get(name) for name in _FLAGS},
     }

@@ -14,6 +14,7 @@ class WaitKind(StrEnum):
 
     HOST: an operator must work on a host.
     PREPARE: hosts are being prepared, and no node has stopped yet.
+    SNAPSHOT: a snapshot must end first, either Shardlift's own or another one.
     OTHER: anything that needs no operator, such as relocating shards or a starting node.
     """
 
@@ -24,6 +25,7 @@ class WaitKind(StrEnum):
     WINDOW = "window"
     QUEUE = "queue"
     PREPARE = "prepare"
+    SNAPSHOT = "snapshot"
     HOP_BLOCKED = "hop_blocked"
     HOP_FAILED = "hop_failed"
     OTHER = "other"
@@ -53,6 +55,14 @@ CANARY_CHANGED_AT = "canary_changed_at"
 """The evidence key of an approval wait for the time at which the canary joined, or its problem last changed."""
 CANARY_INCIDENTS = "canary_incidents"
 """The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
+SNAPSHOT_SUBJECT = "snapshot_subject"
+"""The evidence key of a wait for a running snapshot, which holds the reason without the progress."""
+SNAPSHOT_EXPIRES_AT = "snapshot_expires_at"
+"""The evidence key of an approval wait for the ISO time from which an approval takes a new snapshot first."""
+SNAPSHOT_OBSTACLE = "snapshot_obstacle"
+"""The evidence key of an approval wait for why no new snapshot is possible. An approval then accepts the older one."""
+REPOSITORY_FAILURE = "repository_failure"
+"""The evidence key of an approval wait for why the repository has failed verification with the canary."""
 HOST_UNREACHABLE = "host_unreachable"
 """The evidence key of a wait that is true if a host is unusable, as opposed to the cluster."""
 
@@ -148,6 +158,17 @@ class Wait:
         """The distinct names of the rules that are blocking the task."""
         findings = self.evidence.get("findings")
         return tuple(dict.fromkeys(str(finding["rule"]) for finding in findings)) if isinstance(findings, list) else ()
+
+    @property
+    def is_for_canary(self) -> bool:
+        """Whether a canary is waiting for its approval, or for the snapshot that the approval needs."""
+        return self.kind is WaitKind.APPROVAL or (self.kind is WaitKind.SNAPSHOT and CANARY_CHANGED_AT in self.evidence)
+
+    def needs_snapshot_for_approval(self, now: datetime) -> bool:
+        """Return whether this is an approval wait in which an approval first takes a new snapshot."""
+        expiry = self.evidence.get(SNAPSHOT_EXPIRES_AT)
+        is_possible = expiry is not None and SNAPSHOT_OBSTACLE not in self.evidence
+        return is_possible and now >= datetime.fromisoformat(str(expiry))
 
     @property
     def canary_problem(self) -> CanaryProblem | None:

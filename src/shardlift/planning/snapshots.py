@@ -7,7 +7,6 @@ from datetime import datetime
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Observation, ObservedNode, ObservedRepository, ShardCopy
-from shardlift.model.backups import REPOSITORY, choose_default_repository
 from shardlift.model.release_order import is_newer
 from shardlift.model.upgrade_periods import UpgradePeriods, list_current_versions
 
@@ -17,7 +16,7 @@ class SnapshotCoverage:
     """A summary of the latest snapshot of each index.
 
     `missing`: the indices without a complete snapshot, or None if unknown.
-    `oldest`, `oldest_at`: the least recently backed up index and the end time of its snapshot, or None if unknown.
+    `oldest`, `oldest_at`: the least recently backed up index and the start time of its snapshot, or None if unknown.
     `names`: the latest snapshots of the indices, newest first.
     `unsafe`: whether a repository needs rotation after a rollback.
     `failed`: the repositories that failed their latest verification.
@@ -29,6 +28,7 @@ class SnapshotCoverage:
     `obstacle`: why the cluster cannot take a snapshot now that `old_version` can restore. Only set `for_rollback`.
     `repositories`: the cluster's snapshot repositories.
     `lost_mounts`: the mounted indices in `missing` whose source snapshot is gone. A new snapshot does not cover them.
+    `is_past_return`: a task is still upgrading the cluster, but no node has the old version any more.
     """
 
     indices: int
@@ -46,6 +46,7 @@ class SnapshotCoverage:
     obstacle: str = ""
     repositories: tuple[ObservedRepository, ...] = ()
     lost_mounts: tuple[str, ...] = ()
+    is_past_return: bool = False
 
 
 def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:
@@ -62,10 +63,8 @@ def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool 
         backups, covered = rollback.backups, frozenset(rollback.backups)
     if covered is None or (unread and not names <= covered):
         return SnapshotCoverage(len(names), None, old_version=old_version)
-    ended = [
-        (backup.ended_at, name) for name, backup in backups.items() if backup.ended_at is not None and name in names
-    ]
-    at, oldest = min(ended, default=(None, None))
+    started = [(backup.started_at, name) for name, backup in backups.items() if backup.started_at and name in names]
+    at, oldest = min(started, default=(None, None))
     return SnapshotCoverage(
         len(names),
         tuple(sorted(names - covered)),
@@ -77,7 +76,7 @@ def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool 
         old_version=old_version,
         too_new=list_indices_with_too_new_backup(observation),
         for_rollback=for_rollback and rollback is not None,
-        names=tuple(dict.fromkeys(backups[name].snapshot for _, name in sorted(ended, reverse=True))),
+        names=tuple(dict.fromkeys(backups[name].snapshot for _, name in sorted(started, reverse=True))),
         is_estimated=rollback is not None and rollback.is_estimated,
         obstacle=_find_observed_obstacle(observation) if for_rollback else "",
         repositories=observation.repositories,
@@ -109,27 +108,6 @@ def find_canary_snapshot_obstacle(
         return ""
     names = format_names([quote_name(name) for name in sorted(set(held))])
     return f"the new version holds {pluralize(len(held), 'shard copy', 'shard copies')}, on {names}"
-
-
-def find_repository_obstacle(repositories: Sequence[ObservedRepository], bucket: str, *, is_provisioned: bool) -> str:
-    """Return why the cluster's repository cannot receive a backup, or an empty string.
-
-    A provisioned cluster gets its repository with its first snapshot.
-    """
-    if is_provisioned:
-        own = (repository for repository in repositories if repository.name == REPOSITORY)
-        chosen = next(own, ObservedRepository(REPOSITORY))
-    elif default := choose_default_repository(repositories, bucket):
-        chosen = default
-    else:
-        return f"none of the repositories is named {REPOSITORY}" if repositories else "there is no snapshot repository"
-    problems = {
-        "is read-only": chosen.read_only,
-        "failed its latest verification": chosen.has_failed_verification,
-        "needs rotation after a rollback": chosen.unsafe,
-        "could not be read": bool(chosen.problem),
-    }
-    return next((f"the repository {quote_name(chosen.name)} {text}" for text, has in problems.items() if has), "")
 
 
 def list_unknown_nodes(nodes: Sequence[ObservedNode], master: str, shards: Collection[ShardCopy]) -> list[str]:

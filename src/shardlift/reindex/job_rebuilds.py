@@ -1,6 +1,7 @@
 """Runs or cancels the rebuilds that a job has recorded. The job holds the claim on the cluster meanwhile."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 
 import structlog
 
@@ -73,7 +74,7 @@ async def _rebuild_all(
                     if rebuild.in_place
                     else index_rebuilder
                 )
-                result = await rebuilder.rebuild_index(rebuild)
+                result = replace(await rebuilder.rebuild_index(rebuild), created_at_s=rebuild.created_at_s)
                 if rebuild.index not in results or result.warning:
                     results[rebuild.index] = result
                 if result.warning:

@@ -15,12 +15,30 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
-from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
-from shardlift.jobs.snapshot_stages import take_snapshot_before_rebuild
+from shardlift.execution.fresh_snapshots import RECHECK_AFTER_S
+from shardlift.execution.running_snapshots import SnapshotFailedError
+from shardlift.jobs.context import (
+    ABORT_TO_CHANGE_OPTIONS,
+    LONG_RETRY_DELAY_S,
+    RETRY_DELAY_S,
+    JobContext,
+    format_error_with_remedy,
+)
 from shardlift.messages.formatting import format_names
 from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
-from shardlift.model import Cluster, EngineKind, Image, IndexBody, Observation, ReindexPlan, Wait, WaitKind
+from shardlift.model import (
+    Cluster,
+    EngineKind,
+    Image,
+    IndexBody,
+    Observation,
+    Rebuild,
+    ReindexPlan,
+    Wait,
+    WaitKind,
+    get_next_window_start,
+)
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
@@ -38,6 +56,7 @@ from shardlift.planning.reindex.plan import (
 from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.reindex.copy_checks import fetch_ism_check, find_copy_obstacles
+from shardlift.reindex.first_snapshot import take_rebuild_snapshot
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
 from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
@@ -51,9 +70,16 @@ _log = structlog.get_logger(__name__)
 
 
 async def find_old_indices(
-    backend: ClusterBackend, cluster: Cluster, image: Image, *, system_indices: bool = False
+    backend: ClusterBackend,
+    cluster: Cluster,
+    image: Image,
+    *,
+    system_indices: bool = False,
+    snapshot_first: bool = False,
 ) -> ReindexPlan:
     """Plan the rebuild of the indices that the target image cannot open, without changing anything.
+
+    With `snapshot_first`, a system index need not be in a snapshot yet.
 
     Raises RefusedError if rebuilding them on the current version would not help, and EngineError.
     """
@@ -89,7 +115,7 @@ async def find_old_indices(
         if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
             in_place = await checker.select_indices(observation, bodies)
             plan = plan_rebuilds(observation, image, bodies, in_place, objects=objects)
-            plan = await checker.exclude_unready_indices(plan, bodies)
+            plan = await checker.exclude_unready_indices(plan, bodies, snapshot_first=snapshot_first)
         else:
             plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured, objects=objects)
         if plan.rebuilds and await can_read_protected_indices(engine, observation):
@@ -132,6 +158,14 @@ async def rebuild_indices(ctx: JobContext, job: Job) -> None:
 
     May run twice: an index that was already rebuilt is recognized by its changed name or UUID.
     """
+
+    async def report_snapshot(wait: Wait) -> None:
+        await ctx.journal.record_job_progress(job.id, {"stage": f"waiting for {wait.reason}"})
+
+    if job.waits is not None:  # it is stored with a wait for its snapshot, which no index change precedes
+        target = ctx.admission.backend.get_target_image(ctx.cluster, job.request.image).reference
+        await take_rebuild_snapshot(ctx, job, target, job.rebuilds, report_snapshot)
+        await ctx.journal.record_job_wait(job.id, None)
     await run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
 
 
@@ -151,11 +185,10 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         reason = f"Shardlift could not plan the rebuilds for {image.reference}: " + format_error_with_remedy(error)
         return ctx.make_blocked_hop_wait(image, reason, RETRY_DELAY_S)
     rebuilds = plan.rebuilds
-    is_new_round = not job.rebuilds and (rebuilds or plan.findings)  # a system index is refused without a snapshot
-    if is_new_round and (wait := await take_snapshot_before_rebuild(ctx, job, image, starts_now=bool(rebuilds))):
-        return wait
     if not rebuilds:
         return await _explain_refusal(ctx, job, image, plan)
+    if not job.rebuilds and (wait := _check_window(ctx, job) or await _take_snapshot(ctx, job, image, rebuilds)):
+        return wait
     if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
         raise AbortedError("an operator aborted the job")
 
@@ -175,6 +208,37 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
     return wait or await _explain_refusal(ctx, job, image, plan)
+
+
+def _check_window(ctx: JobContext, job: Job) -> Wait | None:
+    """Wait for the maintenance window before the first rebuild. Later ones follow a hop that has had its window."""
+    now = ctx.get_time_from_now(0)
+    opens = get_next_window_start(job.request.policy.windows, now)
+    if job.task_ids or opens <= now:
+        return None
+    reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC"
+    return Wait(WaitKind.OTHER, reason, {"window_opens": opens.isoformat()}, until=opens)
+
+
+async def _take_snapshot(ctx: JobContext, job: Job, image: Image, rebuilds: Sequence[Rebuild]) -> Wait | None:
+    """Take the snapshot for a new round. If that takes long, the round is planned again."""
+    if job.request.snapshot is False:
+        return None
+
+    async def report(wait: Wait) -> None:
+        await ctx.journal.record_job_wait(job.id, ctx.add_stages(wait))
+
+    outdated_at = ctx.get_time_from_now(RECHECK_AFTER_S)
+    try:
+        await ctx.snapshots.choose_repository(ctx.cluster)
+        await take_rebuild_snapshot(ctx, job, image.reference, rebuilds, report)
+    except (SnapshotFailedError, RefusedError, EngineError) as error:
+        reason = "the snapshot before its rebuild, which has failed: " + format_error_with_remedy(error)
+        if isinstance(error, SnapshotFailedError):  # each attempt can leave a partial snapshot
+            return ctx.make_blocked_hop_wait(image, reason, LONG_RETRY_DELAY_S)
+        return ctx.make_blocked_hop_wait(image, reason + ABORT_TO_CHANGE_OPTIONS * ("--" in reason), RETRY_DELAY_S)
+    now = ctx.get_time_from_now(0)
+    return Wait(WaitKind.OTHER, "a new check after its snapshot", until=now) if now > outdated_at else None
 
 
 def _describe_results(results: Sequence[RebuildResult]) -> str:
@@ -235,9 +299,7 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
     In any other case, the plan is empty, and a later stage reports whatever blocks the hop.
     """
     backend = ctx.admission.backend
-    intent = build_upgrade_intent(
-        ctx.cluster, job.request, snapshot_first=job.request.snapshot
-    )  # it can be taken later
+    intent = build_upgrade_intent(ctx.cluster, job.request)
     try:
         report, _ = await check_cluster_only(backend, ctx.admission.clock, ctx.cluster, image, intent)
     except (RefusedError, EngineError) as error:
@@ -245,4 +307,7 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
         return ReindexPlan(())
     if {finding.rule for finding in report.blocking} != {"index_compatible"}:
         return ReindexPlan(())
-    return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
+    request = job.request
+    return await find_old_indices(
+        backend, ctx.cluster, image, system_indices=request.system_indices, snapshot_first=request.snapshot is not False
+    )

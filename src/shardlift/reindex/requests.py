@@ -23,7 +23,7 @@ from shardlift.planning.reindex.marker import (
 from shardlift.timing.clock import Clock
 
 POLL_INTERVAL_S = 2.0
-_RETRY_TIMEOUT_S = 120.0
+RETRY_TIMEOUT_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ class RebuildRequests:
 
         Without `resends`, an unknown outcome is raised too.
         """
-        end_s = self.clock.elapsed_s() + _RETRY_TIMEOUT_S
+        end_s = self.clock.elapsed_s() + RETRY_TIMEOUT_S
         while True:  # bounded by the deadline
             overdue = self.clock.elapsed_s() >= end_s
             try:

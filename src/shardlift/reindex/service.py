@@ -5,21 +5,24 @@ from http import HTTPStatus
 
 import structlog
 
-from shardlift.access.audit import set_audit_action
+from shardlift.access.audit import WITHOUT_SNAPSHOT, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import Admission
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
 from shardlift.jobs.operations import Operation, build_job, convert_job_to_operation
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
+from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan, Wait, WaitKind
 from shardlift.model.job import Job, JobKind
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.marker import RebuildOwner, get_rebuild_marker
 from shardlift.planning.reindex.plan import exclude_blocked_rebuilds
+from shardlift.planning.rules.fresh_snapshot import snapshot_possible
+from shardlift.planning.rules.rule_input import blocks
 from shardlift.reindex.job_rebuilds import get_rebuild_owner
 from shardlift.reindex.old_indices import find_indices_without_backup, find_old_indices
 from shardlift.reindex.system_indices.checks import find_unfinished_rebuilds
+from shardlift.snapshots.service import SnapshotService
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 
@@ -33,7 +36,8 @@ _log = structlog.get_logger(__name__)
 class ReindexService:
     """The service that creates index rebuild jobs, which clients track as operations."""
 
-    def __init__(self, admission: Admission) -> None:
+    def __init__(self, admission: Admission, snapshots: SnapshotService) -> None:
+        self._snapshots = snapshots
         self._admission = admission
         self._store = admission.store
         self._jobs = JobStore(admission.store.database)
@@ -41,27 +45,58 @@ class ReindexService:
         self._clock = admission.clock
 
     @needs_permission(Permission.SEE)  # The web UI shows which indices block an upgrade path.
-    async def plan(self, cluster: Cluster, image: Image, *, system_indices: bool = False) -> ReindexPlan:
+    async def plan(
+        self,
+        cluster: Cluster,
+        image: Image,
+        *,
+        system_indices: bool = False,
+        snapshot: bool = True,
+        repository: str = "",
+    ) -> ReindexPlan:
         """Plan the rebuild of the indices that the image cannot open, without changing anything.
 
         Raises the same errors as `find_old_indices`.
         """
-        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
-        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming]
+        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices, snapshot_first=snapshot)
+        if snapshot and plan.rebuilds and not await self._jobs.list_active(JobKind.REINDEX, cluster.id):
+            plan = await self._add_repository(cluster, plan, repository)
+        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming and not plan.repository]
         return replace(plan, not_in_snapshot=await find_indices_without_backup(self._backend, cluster, copied))
 
-    @needs_permission(Permission.REBUILD_INDICES)  # A rebuild deletes the old indices.
-    async def start(self, cluster: Cluster, image: Image, *, system_indices: bool = False) -> Operation:
-        """Rebuild all eligible indices in the background. Raises RefusedError if there are none.
+    async def _add_repository(self, cluster: Cluster, plan: ReindexPlan, requested: str) -> ReindexPlan:
+        try:
+            return replace(plan, repository=await self._snapshots.choose_repository(cluster, requested))
+        except RefusedError as error:
+            blocker = blocks(
+                cluster.name,
+                reason="the snapshot before the rebuild cannot be taken",
+                evidence=error.message,
+                remedy=advise("{}; or add --no-snapshot to rebuild without one", error.remedy),
+                rule=snapshot_possible.id,
+            )
+            return replace(plan, snapshot_blocker=blocker)
 
-        If a job is already rebuilding them, return that job's operation. Raises BusyError if the cluster is claimed.
+    @needs_permission(Permission.REBUILD_INDICES)  # A rebuild deletes the old indices.
+    async def start(
+        self,
+        cluster: Cluster,
+        image: Image,
+        *,
+        system_indices: bool = False,
+        snapshot: bool = True,
+        repository: str = "",
+    ) -> Operation:
+        """Take a snapshot, and rebuild all eligible indices, in the background.
+
+        If a job is already rebuilding them, return that job's operation. Raises RefusedError if there are none or no
+        snapshot is possible, and BusyError if the cluster is claimed.
         """
-        set_audit_action(
-            "cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference
-        )
+        subject = image.reference if snapshot else f"{image.reference} {WITHOUT_SNAPSHOT}"
+        set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=subject)
         require_not_busy(cluster)
         await self._admission.create_claim(cluster).require_unclaimed()
-        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
+        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices, snapshot_first=snapshot)
         if not plan.rebuilds:
             raise RefusedError(
                 f"cluster {cluster.name} has no index to rebuild for {image.reference}",
@@ -72,14 +107,22 @@ class ReindexService:
             if not {rebuild.index for rebuild in plan.rebuilds} <= {rebuild.index for rebuild in job.rebuilds}:
                 raise make_job_conflict_error(JobKind.REINDEX, cluster.id, cluster.name)
             return convert_job_to_operation(job, cluster.name)
-        return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
+        if snapshot and (blocker := (await self._add_repository(cluster, plan, repository)).snapshot_blocker):
+            raise RefusedError(f"cluster {cluster.name} cannot rebuild indices now", (blocker,), remedy=blocker.remedy)
+        await self._snapshots.store_repository_choice(cluster, repository)
+        job = await self._add_job(cluster, image.id, plan.rebuilds, snapshot=snapshot)
+        return convert_job_to_operation(job, cluster.name)
 
-    async def _plan_rebuilds(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
+    async def _plan_rebuilds(
+        self, cluster: Cluster, image: Image, *, system_indices: bool, snapshot_first: bool
+    ) -> ReindexPlan:
         """Plan the index rebuilds. If none is left, those of an interrupted job are repeated, so that it cleans up.
 
         A rebuild that no job tracks is also completed, even if its original is gone.
         """
-        plan = await self._plan_old_indices(cluster, image, system_indices=system_indices)
+        plan = await self._plan_old_indices(
+            cluster, image, system_indices=system_indices, snapshot_first=snapshot_first
+        )
         running = await self._jobs.list_running(cluster.id)
         for job in running:
             if job.kind is JobKind.REINDEX:
@@ -97,7 +140,9 @@ class ReindexService:
         untracked = (rebuild for rebuild in unfinished if rebuild.index not in known)
         return replace(plan, rebuilds=(*untracked, *plan.rebuilds))
 
-    async def _plan_old_indices(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
+    async def _plan_old_indices(
+        self, cluster: Cluster, image: Image, *, system_indices: bool, snapshot_first: bool
+    ) -> ReindexPlan:
         """Plan the rebuilds that the cluster needs.
 
         Unfinished rebuilds of system indices come first, and are included even if a finding would otherwise block them.
@@ -115,7 +160,9 @@ class ReindexService:
             return await find_old_indices(self._backend, cluster, image)
         require_permission(Permission.REBUILD_INDICES)  # the plan reads files on the hosts
         try:
-            plan = await find_old_indices(self._backend, cluster, image, system_indices=True)
+            plan = await find_old_indices(
+                self._backend, cluster, image, system_indices=True, snapshot_first=snapshot_first
+            )
         finally:
             await self._admission.clean_up_hosts(cluster)
         names = {rebuild.index for rebuild in unfinished}
@@ -133,8 +180,10 @@ class ReindexService:
             plan = exclude_blocked_rebuilds(plan, dict.fromkeys(others, obstacle))
         return plan
 
-    async def _add_job(self, cluster: Cluster, image_id: str, rebuilds: tuple[Rebuild, ...]) -> Job:
-        job = replace(build_job(cluster, JobKind.REINDEX, image_id, self._clock.now()), rebuilds=rebuilds)
+    async def _add_job(self, cluster: Cluster, image_id: str, rebuilds: tuple[Rebuild, ...], *, snapshot: bool) -> Job:
+        job = build_job(cluster, JobKind.REINDEX, image_id, self._clock.now())
+        wait = Wait(WaitKind.SNAPSHOT, "its snapshot") if snapshot else None
+        job = replace(job, rebuilds=rebuilds, request=replace(job.request, snapshot=snapshot), waits=wait)
         await self._jobs.add(job)
         return job
 
@@ -172,7 +221,7 @@ class ReindexService:
                 if await self._store.is_leased(cluster.id, self._clock.now()):
                     return False  # The holder of the lease may be changing these indices.
                 await claim.require_unclaimed()
-                await self._add_job(cluster, "", unknown)
+                await self._add_job(cluster, "", unknown, snapshot=False)  # their round has started
                 _log.warning("continuing to rebuild indices", cluster=cluster.name, indices=len(unknown))
         except NotFoundError:
             return True

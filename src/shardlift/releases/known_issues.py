@@ -25,6 +25,7 @@ class KnownIssue:
     source: str
     plugin: str | None = None
     index: str | None = None
+    repository: str | None = None
     setting: str | None = None
     mapping: str | None = None
     authentication: str | None = None
@@ -40,7 +41,8 @@ class KnownIssue:
         """The plugin, index, setting and other traits that a cluster must have to be affected."""
         documents = self.documents and format_documents_condition(self.documents)
         remote = REMOTE_CLUSTER if self.remote_cluster else None
-        traits = self.plugin, self.index, documents, remote, self.setting, self.mapping, self.authentication
+        storage = self.repository and format_repository_condition(self.repository)
+        traits = self.plugin, self.index, documents, remote, storage, self.setting, self.mapping, self.authentication
         return tuple(filter(None, traits))
 
     def is_applicable(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
@@ -60,6 +62,10 @@ class KnownIssue:
         return (self.running is None or is_in_range(self.running)) and (
             self.each_upgrade or not is_in_range(self.target)
         )
+
+
+def format_repository_condition(storage: str) -> str:
+    return f"{storage} repository"
 
 
 def format_documents_condition(index: str) -> str:

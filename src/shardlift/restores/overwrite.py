@@ -31,7 +31,7 @@ from shardlift.planning.restore.safety_snapshot import (
 )
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
 from shardlift.planning.roles import is_data_node
-from shardlift.snapshots.listing import fetch_cluster_snapshot
+from shardlift.snapshots.listing import locate_snapshot
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.leases import Lease
@@ -242,7 +242,7 @@ class OverwriteGuard:
         )
         deadline = Deadline(left_s)  # the client waits in real time, even for a simulated cluster
         listing = command("shardlift snapshot list {}", self.target.name)
-        repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
+        snapshot = await locate_snapshot(self.target, self.engine, name)
         while snapshot.state is SnapshotState.RUNNING:
             if deadline.has_expired():
                 raise BusyError(
@@ -254,8 +254,8 @@ class OverwriteGuard:
                     ),
                 )
             await self.clock.sleep(_POLL_S)
-            repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
-        contents = await self.engine.restores.fetch_contents(repository, name)
+            snapshot = await locate_snapshot(self.target, self.engine, name)
+        contents = await self.engine.restores.fetch_contents(snapshot.repository, name)
         problems = [failure for failure in contents.failures if not is_shard_unreadable(failure)]
         if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
             raise RefusedError(

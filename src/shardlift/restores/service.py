@@ -11,19 +11,21 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
+from itertools import takewhile
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, make_usage_error
+from shardlift.engine.snapshot_search import SnapshotSearch
+from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, make_usage_error
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
-from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
+from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.observation import find_oldest_node
 from shardlift.model.restore import (
@@ -35,6 +37,7 @@ from shardlift.model.restore import (
     SnapshotContents,
 )
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
@@ -54,7 +57,7 @@ from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_wa
 from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan_placement
 from shardlift.restores.sequence import RestoreSequence
 from shardlift.restores.submission import RESTORE_SUBJECT, RestoreSubmitter
-from shardlift.snapshots.listing import fetch_cluster_snapshot
+from shardlift.snapshots.listing import locate_snapshot
 from shardlift.snapshots.service import SnapshotService, lock_cluster
 from shardlift.snapshots.validation import validate_index_patterns
 from shardlift.store.encryption import EncryptionError
@@ -195,12 +198,14 @@ class RestoreService:
         indices: str = "",
         renaming: RenamePattern,
         options: RestoreOptions | None = None,
+        safety_repository: str = "",
         deadline: RequestDeadline | None = None,
     ) -> StartedRestore:
         """Start restoring a snapshot, given by ID or name, without waiting for its shards to be copied.
 
         `into`: a different cluster of the project.
         `indices`: comma-separated names and patterns; all by default.
+        `safety_repository`: the target's repository for the safety snapshot, and for all later snapshots.
         `deadline`: the deadline for the safety snapshot.
 
         Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
@@ -213,6 +218,7 @@ class RestoreService:
         validate_index_patterns(indices, limit_names=False)  # the command that undoes a restore names every index
         target = await self._store.load_cluster(into, source.project_id) if into else source
         set_audit_action("snapshot.restore", cluster_id=target.id)
+        target = await self._snapshots.store_repository_choice(target, safety_repository)
         repository, snapshot = await self._fetch_source_snapshot(source, target, ref)
         set_audit_action(
             "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
@@ -261,7 +267,8 @@ class RestoreService:
     async def _fetch_source_snapshot(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, ObservedSnapshot]:
         try:
             async with self._backend.open_engine(source) as engine:
-                repository, snapshot = await _locate_snapshot(source, engine, ref)
+                snapshot = await locate_snapshot(source, engine, ref)
+                repository = snapshot.repository
                 current = await self._store.load_cluster(source.id)
                 if current.abandoned or current.verifications.results:
                     location = get_repository_location(
@@ -321,29 +328,6 @@ def parse_rename_template(template: str) -> RenamePattern:
         raise make_usage_error(error, "rename", template) from None
 
 
-async def _locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
-    """Return a snapshot's repository and details, searching the other repositories if necessary.
-
-    A cluster that replaces a lost one has the old snapshots in an additional repository.
-    """
-    try:
-        return await fetch_cluster_snapshot(cluster, engine, ref)
-    except NotFoundError:
-        holders = await engine.restores.locate_snapshot(ref)
-        if not holders:
-            raise
-    if len({*holders.values()}) > 1:
-        raise RefusedError(
-            f"different snapshots are named {quote_name(ref)}, "
-            f"in the repositories {format_names([*map(quote_name, holders)])}",
-            remedy="unregister the repositories that you do not want to use",
-        )
-    repository = min(holders)
-    return repository, next(
-        snapshot for snapshot in await engine.list_snapshots(repository, {ref}) if snapshot.name == ref
-    )
-
-
 def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> None:
     list_command = command("shardlift snapshot list {}", source.name)
     if snapshot.state is SnapshotState.RUNNING:
@@ -377,18 +361,29 @@ async def _suggest_complete_snapshot(
     engine: Engine, repository: str, indices: Collection[str], periods: UpgradePeriods, nodes: Sequence[ObservedNode]
 ) -> str:
     """Return a message suffix that names the latest snapshot from which all nodes can restore the given indices."""
-    snapshots = mark_required_versions(
-        await engine.list_snapshots(repository), reconcile_periods(periods, nodes), nodes
-    )
-    complete = [
-        (snapshot.started_at, snapshot.name)
-        for snapshot in snapshots
-        if snapshot.state is SnapshotState.SUCCESS and snapshot.started_at and {*indices} <= {*snapshot.indices}
-        if all(can_restore(node.version, snapshot) for node in nodes)
-    ]
+    marks = SnapshotMarks(periods=reconcile_periods(periods, nodes), nodes=nodes)
+
+    def list_candidates(snapshots: list[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        """Return the snapshots that have the indices or are unread, newest first."""
+        return [
+            snapshot
+            for snapshot in marks.mark_snapshots(snapshots)
+            if snapshot.state is SnapshotState.SUCCESS and all(can_restore(node.version, snapshot) for node in nodes)
+            if snapshot.indices is None or {*indices} <= {*snapshot.indices}
+        ]
+
+    async def list_unread(snapshots: list[ObservedSnapshot]) -> SnapshotNeeds:
+        return SnapshotNeeds(list(takewhile(lambda snapshot: snapshot.indices is None, list_candidates(snapshots))))
+
+    search = SnapshotSearch(engine)
+    await search.list_snapshots([repository])
+    await search.read_until_decided(list_unread)
+    complete = [snapshot for snapshot in list_candidates(search.snapshots) if snapshot.indices is not None]
+    if not complete and search.problems:
+        return ""
     if not complete:
         return ", but no successful snapshot in this repository contains them"
-    at, name = max(complete)
+    at, name = complete[0].started_at, complete[0].name
     return f": the latest successful snapshot that contains them is {quote_name(name)}, from {at:%Y-%m-%d %H:%M} UTC"
 
 

@@ -17,9 +17,9 @@ from shardlift.execution.context import AbortedError
 from shardlift.jobs.comparison_stage import clean_up_comparison, run_comparison_stage
 from shardlift.jobs.context import RETRY_DELAY_S, JobContext
 from shardlift.jobs.hop_stages import start_next_hop, wait_for_previous_hop, wait_for_previous_job
-from shardlift.jobs.snapshot_stages import finish_started_snapshots
 from shardlift.model import Wait, WaitKind
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.reindex.first_snapshot import cancel_rebuild_snapshot
 from shardlift.reindex.job_rebuilds import cancel_rebuilds
 from shardlift.reindex.old_indices import rebuild_incompatible_indices, rebuild_indices
 from shardlift.snapshots.service import SnapshotService
@@ -31,7 +31,6 @@ STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None
     JobKind.UPGRADE: (
         wait_for_previous_job,
         wait_for_previous_hop,
-        finish_started_snapshots,
         rebuild_incompatible_indices,
         start_next_hop,
     ),
@@ -110,6 +109,7 @@ class JobProcessor:
         one, the runner tries again later.
         """
         await (clean_up_comparison if job.kind is JobKind.COMPARE else cancel_rebuilds)(ctx, job)
+        await cancel_rebuild_snapshot(ctx, job)
         if not job.error:
             await self._audit_failure(job, ShardliftError.code)
         await _end_job(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)

@@ -9,6 +9,7 @@ from functools import partial
 
 import structlog
 
+from shardlift.admission.checks.repeated_check import repeat_check
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, DriverError, EngineError, ShardliftError, UsageError
@@ -29,8 +30,8 @@ from shardlift.model.job import JobKind
 from shardlift.model.wait import HOST_UNREACHABLE
 from shardlift.runner.job_processor import JobProcessor
 from shardlift.runner.reachability import UnreachableClusters
-from shardlift.snapshots.canary import CanarySnapshotTaker
 from shardlift.snapshots.starter import SnapshotStarter
+from shardlift.snapshots.taker import SnapshotTaker
 from shardlift.store.database import DatabaseStalledError, StoreError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
@@ -343,7 +344,8 @@ class Runner:
             get_image=partial(self.backend.get_target_image, cluster),
             read_host_command=self._host_commands.read,
             claim=self._create_claim(cluster),
-            snapshots=CanarySnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
+            snapshots=SnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
+            repeat_check=partial(repeat_check, self.store, self.backend, self.clock),
         )
 
     def _create_claim(self, cluster: Cluster) -> ClusterClaim:

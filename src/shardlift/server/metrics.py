@@ -24,6 +24,7 @@ router = APIRouter()
 _CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _STATES = {
     Phase.PREPARES: "prepares",
+    Phase.SNAPSHOT: "waits_for_snapshot",
     Phase.APPROVAL: "waits_for_approval",
     Phase.BY_HAND: "waits_for_person",
     Phase.PAUSED: "paused",

@@ -14,7 +14,6 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
 from shardlift.jobs.operations import Operations
 from shardlift.model import (
-    Cluster,
     Task,
     TaskStatus,
 )
@@ -93,9 +92,7 @@ class Subsystems:
             sites=self.sites,
         )
         self._create_claim = partial(ClusterClaim, self.store, backend, settings, clock)
-        self._control = TaskControl(
-            self.store, clock, settings.project_clusters_max, backend.get_image, self._create_claim
-        )
+        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend, self._create_claim)
         self.task_changes = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
         self.sessions = SessionService(SessionStore(database), clock, settings)
         self.monitor = Monitor(backend, clock)
@@ -106,7 +103,7 @@ class Subsystems:
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
         self.host_commands = HostCommandStore(database, self._encryption)
-        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task, self._clean_up_hosts)
+        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:
@@ -114,9 +111,6 @@ class Subsystems:
         for name, member in vars(Subsystems).items():
             if isinstance(member, cached_property):
                 getattr(self, name)
-
-    async def _clean_up_hosts(self, cluster: Cluster) -> None:
-        await self.admission.clean_up_hosts(cluster)
 
     async def _abort_task(self, task: Task) -> None:
         await self._control.abort(task)
@@ -150,7 +144,7 @@ class Subsystems:
 
     @cached_property
     def reindexing(self) -> ReindexService:
-        return ReindexService(self.admission)
+        return ReindexService(self.admission, self.snapshots)
 
     @cached_property
     def snapshots(self) -> SnapshotService:
@@ -171,7 +165,7 @@ class Subsystems:
 
     @cached_property
     def _checker(self) -> UpgradeChecker:
-        return UpgradeChecker(self.admission, self.snapshots)
+        return UpgradeChecker(self.admission)
 
     @cached_property
     def upgrades(self) -> Upgrades:

@@ -1,6 +1,7 @@
 """The REST API of a simulated cluster."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.outcomes import ENGINE_TIMEOUT_S, PENDING_FACTOR
@@ -23,12 +24,15 @@ from shardlift.model import (
     RetentionLease,
     ShardCopy,
     ShardRecovery,
+    SnapshotState,
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.lifecycle import PolicyError, PolicyStatus
 from shardlift.model.observation import Members
+from shardlift.model.snapshot import RunningSnapshot
+from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import force_merges, membership, movement, resizing, snapshots
@@ -116,7 +120,8 @@ class _BaseSimEngine(Engine):
             )
             if not observation.nodes:
                 raise UnresponsiveMemberError(observation.unresponsive)
-            return snapshots.add_backup_status(world, observation, abandoned, verifications, periods)
+            marks = SnapshotMarks(abandoned, verifications).with_observed_versions(observation, periods)
+            return snapshots.add_backup_status(world, observation, marks)
 
     async def fetch_members(self) -> Members:
         async with self._calls.read("nodes") as world:
@@ -360,6 +365,28 @@ class _BaseSimEngine(Engine):
     ) -> tuple[ObservedSnapshot, ...]:
         async with self._calls.read("snapshots") as world:
             return snapshots.list_snapshots(_require_repository_enabled(world), repository, detailed)
+
+    async def add_snapshot_details(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        names = {snapshot.name for snapshot in listed}
+        found = await self.fetch_snapshots(listed[0].repository, names, indices=False) if listed else {}
+        return [found.get(snapshot.name) or replace(snapshot, state=SnapshotState.FAILED) for snapshot in listed]
+
+    async def add_snapshot_indices(self, listed: Sequence[ObservedSnapshot]) -> list[ObservedSnapshot]:
+        found = await self.fetch_snapshots(listed[0].repository, {entry.name for entry in listed}) if listed else {}
+        return [replace(entry, indices=found[entry.name].indices) for entry in listed if entry.name in found]
+
+    async def fetch_snapshots(
+        self, repository: str, names: Collection[str], *, indices: bool = True
+    ) -> dict[str, ObservedSnapshot]:
+        async with self._calls.read("snapshots") as world:
+            return snapshots.fetch_snapshots(_require_repository_enabled(world), repository, names, indices=indices)
+
+    async def list_running_snapshots(self) -> tuple[RunningSnapshot, ...]:
+        async with self._calls.read("snapshot_runs") as world:
+            return snapshots.list_running_snapshots(world)
+
+    async def list_policy_repositories(self) -> frozenset[str]:
+        return frozenset()
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         async with self._calls.read("mounts") as world:

@@ -5,19 +5,17 @@ from copy import deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
+from itertools import chain
 
 from shardlift.errors import EngineError
 from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState, backups
 from shardlift.model.abandoned_history import (
-    AbandonedHistory,
     Definition,
-    find_original_repository,
-    find_unsafe_period_start,
     get_repository_location,
-    mark_unsafe_snapshots,
 )
-from shardlift.model.upgrade_periods import UpgradePeriods
-from shardlift.model.verification import Verifications, describe_unshared_storage
+from shardlift.model.snapshot import RunningSnapshot
+from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.verification import describe_unshared_storage
 from shardlift.simulator import movement
 from shardlift.simulator.entities import MIB, SimIndex, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
@@ -49,7 +47,8 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     shards = sum(index.primaries for index in chosen)
     version = _get_master_version(cluster)
     snapshot = ObservedSnapshot(name, SnapshotState.RUNNING, names, _to_datetime(start_ms), None, shards, 0, version)
-    cluster.snapshots[name] = replace(snapshot, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}")
+    uuid = f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}-{name}"
+    cluster.snapshots[name] = replace(snapshot, uuid=uuid, is_own=True)
     cluster.saved_indices[name] = {
         index.name: SimSnapshotIndex(
             deepcopy(index), [cluster.shards[index.name, at].acknowledged for at in range(index.primaries)]
@@ -111,33 +110,14 @@ def get_stored_snapshots(cluster: SimClusterState, repository: str) -> dict[str,
     return cluster.snapshots if archived is None else {snapshot.name: snapshot for snapshot in archived}
 
 
-def add_backup_status(
-    cluster: SimClusterState,
-    observation: Observation,
-    abandoned: tuple[AbandonedHistory, ...],
-    verifications: Verifications,
-    periods: UpgradePeriods,
-) -> Observation:
+def add_backup_status(cluster: SimClusterState, observation: Observation, marks: SnapshotMarks) -> Observation:
     """Return the observation with the backup status of each index added."""
-    own, *archives = list_repositories(cluster)
-    location = cluster.repository_location
-    if not own.read_only:
-        own = replace(
-            own,
-            unsafe=find_unsafe_period_start(abandoned, location, cluster.snapshots.values()) is not None,
-            verification=verifications.find_result(REPOSITORY.name, location),
-        )
-    repositories = (own, *archives)
-    marked = {
-        name: verifications.mark_snapshots(
-            own.name, place, mark_unsafe_snapshots(abandoned, place, get_stored_snapshots(cluster, name).values())
-        )
-        for name, place in ({own.name: location} | cluster.archives).items()
-        if name == own.name or find_original_repository(abandoned, name)
-    }
-    stored = (snapshot for entry in repositories for snapshot in get_stored_snapshots(cluster, entry.name).values())
-    lost = backups.list_mounts_without_source(backups.find_observed_mounts(observation), stored)
-    observation = backups.add_backups(observation, repositories, marked, {}, periods)
+    marks = replace(marks, locations={REPOSITORY.name: cluster.repository_location} | cluster.archives)
+    listed = {entry: _list_stored(cluster, entry.name) for entry in list_repositories(cluster)}
+    repositories = [marks.mark_repository(entry, stored) for entry, stored in listed.items()]
+    own = [snapshot for entry, stored in listed.items() if marks.holds_backups(entry) for snapshot in stored]
+    lost = backups.list_mounts_without_source(backups.find_observed_mounts(observation), chain(*listed.values()))
+    observation, _ = backups.add_backups(observation, repositories, own, marks)
     return backups.exclude_lost_mounts(observation, lost)
 
 
@@ -159,11 +139,43 @@ def list_snapshots(
 ) -> tuple[ObservedSnapshot, ...]:
     """List a repository's snapshots. As in the engines, timestamps and shard counts are included only on request."""
     return tuple(
-        snapshot
-        if detailed is None or name in detailed
-        else ObservedSnapshot(name, snapshot.state, snapshot.indices, None, None, 0, 0, uuid=snapshot.uuid)
-        for name, snapshot in get_stored_snapshots(cluster, repository).items()
+        replace(snapshot, indices=None)
+        if detailed is None or snapshot.name in detailed
+        else ObservedSnapshot(
+            snapshot.name, snapshot.state, None, None, None, 0, 0, uuid=snapshot.uuid, repository=repository
+        )
+        for snapshot in _list_stored(cluster, repository)
     )
+
+
+def fetch_snapshots(
+    cluster: SimClusterState, repository: str, names: Collection[str], *, indices: bool
+) -> dict[str, ObservedSnapshot]:
+    found = (snapshot for snapshot in _list_stored(cluster, repository) if snapshot.name in names)
+    return {snapshot.name: snapshot if indices else replace(snapshot, indices=None) for snapshot in found}
+
+
+def list_running_snapshots(cluster: SimClusterState) -> tuple[RunningSnapshot, ...]:
+    """Return the progress of the running snapshot. One that has no scheduled end is stuck."""
+    if not cluster.snapshotting:
+        return ()
+    name = next((name for name, entry in cluster.snapshots.items() if entry.state is SnapshotState.RUNNING), "other")
+    shards = len(cluster.snapshotting)
+    end_s = cluster.find_event_time_s("snapshot_ended", name)
+    if end_s is None:
+        return (RunningSnapshot(name, REPOSITORY.name, 0, shards),)
+    started_at = cluster.snapshots[name].started_at
+    assert started_at is not None, "the simulator has started it"
+    done_s = max(cluster.to_wall_time_ms(cluster.now_s) / 1000 - started_at.timestamp(), 0) * cluster.speed
+    share = done_s / max(done_s + end_s - cluster.now_s, _DURATION_MIN_S)
+    total_bytes = sum(
+        cluster.indices[index].copy_bytes for index, _ in cluster.snapshotting if index in cluster.indices
+    )
+    return (RunningSnapshot(name, REPOSITORY.name, int(share * shards), shards, int(share * total_bytes), total_bytes),)
+
+
+def _list_stored(cluster: SimClusterState, repository: str) -> list[ObservedSnapshot]:
+    return [replace(entry, repository=repository) for entry in get_stored_snapshots(cluster, repository).values()]
 
 
 def _get_snapshotted_indices(cluster: SimClusterState) -> set[str]:
@@ -171,22 +183,25 @@ def _get_snapshotted_indices(cluster: SimClusterState) -> set[str]:
         index
         for snapshot in cluster.snapshots.values()
         if snapshot.state is SnapshotState.SUCCESS
-        for index in snapshot.indices
+        for index in snapshot.indices or ()
     }
 
 
 def _resolve_indices(cluster: SimClusterState, indices: str) -> list[SimIndex]:
     """Return the indices that match comma-separated names and patterns.
 
-    As in the real engines, an unknown index name is an error (EngineError with status 404).
+    As in the real engines, an unknown index name is an error (EngineError with status 404), and a leading minus
+    excludes what the earlier patterns have matched.
     """
-    patterns = indices.split(",")
-    for pattern in patterns:
-        if "*" not in pattern and pattern not in cluster.indices:
+    chosen: set[str] = set()
+    for position, pattern in enumerate(indices.split(",")):
+        if pattern.startswith("-") and (position or "*" in pattern):
+            chosen = {name for name in chosen if not fnmatchcase(name, pattern[1:])}
+        elif "*" not in pattern and pattern not in cluster.indices:
             raise EngineError(f"index_not_found_exception: no such index [{pattern}]", status=_NOT_FOUND)
-    return [
-        index for index in cluster.indices.values() if any(fnmatchcase(index.name, pattern) for pattern in patterns)
-    ]
+        else:
+            chosen.update(name for name in cluster.indices if fnmatchcase(name, pattern))
+    return [index for name, index in cluster.indices.items() if name in chosen]
 
 
 def _get_master_version(cluster: SimClusterState) -> str:

@@ -111,6 +111,11 @@ class SimClusterState:
             self.due, (self.now_s + seconds, self.allocate_sequence_number(), ScheduledEvent(name, arguments))
         )
 
+    def find_event_time_s(self, name: str, subject: str) -> float | None:
+        """Return when the named event with this first argument is due, or None if there is none."""
+        scheduled = ((at_s, event) for at_s, _, event in self.due if isinstance(event, ScheduledEvent))
+        return next((at_s for at_s, event in scheduled if (event.name, *event.arguments[:1]) == (name, subject)), None)
+
     def get_next_event_time_s(self) -> float | None:
         """Return the time of the next scheduled event, or None. Client writes are not events."""
         return self.due[0][0] if self.due else None

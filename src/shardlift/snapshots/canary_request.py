@@ -7,11 +7,12 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, ShardliftError, deserialize_error
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
-from shardlift.snapshots.canary import CanarySnapshotTaker
+from shardlift.model.snapshot_request import RequestState, SnapshotRequest
 from shardlift.snapshots.starter import SnapshotStarter
+from shardlift.snapshots.taker import SnapshotTaker
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.leases import Leases
-from shardlift.store.snapshot_requests import RequestState, SnapshotRequest, SnapshotRequests
+from shardlift.store.snapshot_requests import SnapshotRequests
 from shardlift.timing.deadlines import Deadline
 
 _ANSWER_TIMEOUT_S = 90.0  # a dead holder's lease must expire, and the verification can take 20 s
@@ -35,7 +36,7 @@ class CanarySnapshotRequester:
         """Return once the snapshot has started, with the objects that were not saved. Raises the holder's error."""
         clock = self.starter.clock
         request = SnapshotRequest(task_id, uuid.uuid4().hex, clock.now(), name, description, indices)
-        if not await self._requests.add(request):
+        if not await self._requests.add_for_operator(request):
             require_not_busy(await self.starter.store.load_cluster(self.cluster.id))
             raise BusyError(f"the task of cluster {self.cluster.name} has just ended", remedy="try again")
         deadline = Deadline(_ANSWER_TIMEOUT_S, clock.elapsed_s)
@@ -57,7 +58,7 @@ class CanarySnapshotRequester:
     async def _advance_if_unattended(self, task_id: str) -> None:
         async with self.leases.hold_if_free(self.cluster.id) as lease:
             if lease is not None:
-                await CanarySnapshotTaker(self.starter, lease, self.cluster, self.engine).advance(task_id)
+                await SnapshotTaker(self.starter, lease, self.cluster, self.engine).advance(task_id)
 
     async def _give_up(self, request: SnapshotRequest) -> ShardliftError:
         name = self.cluster.name

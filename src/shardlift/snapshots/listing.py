@@ -1,30 +1,24 @@
-"""Listing of a cluster's snapshots, and lookup by ID or name."""
+"""Listing of the snapshots in all of a cluster's repositories, and lookup by ID or name."""
 
 import asyncio
+import math
 import uuid
-from collections.abc import Collection, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import (
-    NotFoundError,
-)
+from shardlift.engine.snapshot_search import SnapshotSearch
+from shardlift.errors import EngineError, NotFoundError, RefusedError
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import (
-    Cluster,
-    ObservedNode,
-    ObservedSnapshot,
-    Snapshot,
-)
-from shardlift.model.abandoned_history import (
-    get_repository_location,
-    mark_unsafe_snapshots,
-)
+from shardlift.model import Cluster, ObservedNode, ObservedRepository, ObservedSnapshot, Snapshot
+from shardlift.model.abandoned_history import find_original_repository, get_repository_location
+from shardlift.model.backups import REPOSITORY, SnapshotNeeds
+from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, mark_required_versions, reconcile_periods
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
-from shardlift.snapshots.repository import NoRepositoryError, fetch_repository_location, resolve_repository
 from shardlift.store.snapshots import SnapshotNote, SnapshotStore
 from shardlift.store.store import Store
 
@@ -43,85 +37,76 @@ class VersionHistory:
 
 
 @dataclass(frozen=True)
+class SnapshotListing:
+    """The snapshots of a cluster, newest first, and the error of each repository that could not be read."""
+
+    snapshots: tuple[Snapshot, ...]
+    errors: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
 class SnapshotLister:
     """Lists the engine's snapshots together with what Shardlift has recorded about them."""
 
     _store: Store
     _snapshot_store: SnapshotStore
 
-    async def list_snapshots_with_selected_details(
-        self, cluster: Cluster, engine: Engine, *more: str
-    ) -> tuple[Snapshot, ...]:
-        """List all snapshots, fetching details only for automatic ones and those named in `more`."""
+    async def list_snapshots(self, cluster: Cluster, engine: Engine) -> SnapshotListing:
+        """List all repositories. Only the newest snapshots have their indices. Raises EngineError if none is readable.
+
+        The unsafe snapshots that a rotation has left behind are omitted.
+        """
+
+        async def list_without_indices(snapshots: list[ObservedSnapshot]) -> SnapshotNeeds:
+            readable = (snapshot for snapshot in snapshots if snapshot.indices is None and snapshot.started_at)
+            return SnapshotNeeds(sorted(readable, key=_get_start_timestamp, reverse=True))
+
+        repositories = await _list_repositories(cluster, engine)
+        search = SnapshotSearch(engine, timeout_s=math.inf)  # each request has its own timeout
+        await search.list_snapshots(repositories, all_details=True)
+        if search.errors and len(search.errors) == len(repositories):
+            raise next(iter(search.errors.values()))
+        await search.read_until_decided(list_without_indices)
+        described = await self._describe(cluster, engine, _drop_duplicates(search.snapshots, repositories))
+        shown = (entry for entry in described if not (entry.archive and entry.observed.unsafe))
+        errors = {repository: error.message for repository, error in search.errors.items()}
+        return SnapshotListing(tuple(sorted(shown, key=lambda entry: -_get_start_timestamp(entry.observed))), errors)
+
+    async def list_automatic_snapshots(self, cluster: Cluster, engine: Engine, repository: str) -> list[Snapshot]:
+        """List the snapshots that Shardlift's schedule has taken in one repository, newest first."""
         notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
-        return await self.list_snapshots(
-            cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
-        )
+        listed = await engine.list_snapshots(repository, {name for name, note in notes.items() if note.automatic})
+        automatic = (entry for entry in await self._describe(cluster, engine, listed) if entry.automatic)
+        return sorted(automatic, key=lambda entry: -_get_start_timestamp(entry.observed))
 
-    async def find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
-        return next(
-            (
-                snapshot
-                for snapshot in await self.list_snapshots(cluster, engine, {name})
-                if snapshot.observed.name == name
-            ),
-            None,
+    async def describe_snapshot(self, cluster: Cluster, engine: Engine, snapshot: ObservedSnapshot) -> Snapshot:
+        """Add what Shardlift has recorded. Only after a rollback does that depend on the other snapshots."""
+        has_rollbacks = bool((await self._store.load_cluster(cluster.id)).abandoned)
+        listed = await engine.list_snapshots(snapshot.repository) if has_rollbacks else ()
+        described = await self._describe(
+            cluster, engine, [snapshot, *(other for other in listed if other.name != snapshot.name)]
         )
+        return described[0]
 
-    async def list_snapshots(
-        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
-    ) -> tuple[Snapshot, ...]:
-        try:
-            repository = await resolve_repository(cluster, engine)
-        except NoRepositoryError:
-            return ()
-        observed, notes = await asyncio.gather(
-            engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
-        )
-        current = await self._store.load_cluster(cluster.id)
-        error = ""
-        if current.abandoned or current.verifications.results:
-            location = await fetch_repository_location(cluster, engine)
-            observed = tuple(
-                current.verifications.mark_snapshots(
-                    repository, location, mark_unsafe_snapshots(current.abandoned, location, observed)
-                )
-            )
-            if result := current.verifications.find_result(repository, location):
-                error = result.skipped or result.failure
-        none = SnapshotNote()
-        snapshots = [
-            _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
-            for snapshot in observed
-        ]
-        return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
-
-    async def list_archived_snapshots(
-        self, cluster: Cluster, engine: Engine, current: Sequence[Snapshot]
-    ) -> tuple[Snapshot, ...]:
-        """List the safe snapshots that rotations have left behind, newest first, except the names in `current`."""
+    async def _describe(self, cluster: Cluster, engine: Engine, listed: Sequence[ObservedSnapshot]) -> list[Snapshot]:
         record = await self._store.load_cluster(cluster.id)
-        if not record.abandoned:
-            return ()
-        try:
-            repository = await resolve_repository(cluster, engine)
-        except NoRepositoryError:
-            return ()
-        definitions = await engine.fetch_repository_definitions()
         notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
-        found: dict[str, Snapshot] = {}
-        for archive in (repository + history.archive_suffix for history in record.abandoned):
-            if archive not in definitions:
-                continue
-            location = get_repository_location(definitions[archive])
-            marked = mark_unsafe_snapshots(record.abandoned, location, await engine.list_snapshots(archive))
-            for observed in record.verifications.mark_snapshots(repository, location, marked):
-                if not observed.unsafe:
-                    snapshot = _build_snapshot(cluster, observed, notes.get(observed.name, SnapshotNote()))
-                    found[observed.name] = replace(snapshot, archive=archive)
-        for snapshot in current:
-            found.pop(snapshot.observed.name, None)
-        return tuple(sorted(found.values(), key=_get_start_timestamp, reverse=True))
+        needs_locations = listed and (record.abandoned or record.verifications.results)
+        definitions = await engine.fetch_repository_definitions() if needs_locations else {}
+        locations = {name: get_repository_location(definition) for name, definition in definitions.items()}
+        marked = SnapshotMarks(record.abandoned, record.verifications, locations).mark_snapshots(listed)
+        by_key = {(snapshot.repository, snapshot.name): snapshot for snapshot in marked}
+        described = []
+        for snapshot_id, entry in _assign_ids(cluster, listed).items():
+            observed, repository = by_key[entry.repository, entry.name], entry.repository
+            note = SnapshotNote() if observed.foreign else notes.get(observed.name, SnapshotNote())
+            result = record.verifications.find_result(repository, locations.get(repository, ""))
+            error = (result.skipped or result.failure) if result else ""
+            is_archived = find_original_repository(record.abandoned, repository) not in {None, repository}
+            described.append(
+                Snapshot(snapshot_id, note.description, note.automatic, observed, (), error, repository * is_archived)
+            )
+        return described
 
     async def fetch_version_history(self, cluster: Cluster, engine: Engine) -> VersionHistory:
         nodes = await engine.fetch_nodes()
@@ -129,45 +114,52 @@ class SnapshotLister:
         return VersionHistory(reconcile_periods(recorded, nodes), nodes)
 
 
-async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
-    """Return the snapshot with this ID or name, and the cluster's repository or archive. Raises NotFoundError."""
-    try:
-        repository = await resolve_repository(cluster, engine)
-    except NoRepositoryError:
-        raise _make_not_found_error(cluster, (), ref) from None
+async def find_snapshots_by_name(cluster: Cluster, engine: Engine, name: str) -> list[ObservedSnapshot]:
+    """Return the different snapshots with this name, without their indices and without listing any repository.
 
-    try:
-        return repository, await _fetch_snapshot(cluster, engine, repository, ref)
-    except NotFoundError:
-        for archive in (repository + history.archive_suffix for history in reversed(cluster.abandoned)):
-            with suppress(NotFoundError):
-                return archive, await _fetch_snapshot(cluster, engine, archive, ref)
-        raise
-
-
-async def _fetch_snapshot(cluster: Cluster, engine: Engine, repository: str, ref: str) -> ObservedSnapshot:
-    async def select(detailed: Collection[str]) -> ObservedSnapshot:
-        known = [
-            _build_snapshot(cluster, snapshot, SnapshotNote())
-            for snapshot in await engine.list_snapshots(repository, detailed)
-        ]
-        return select_snapshot(cluster, known, ref).observed
-
-    return await select({(await select(())).name})
+    Raises EngineError if there is none, and a repository could not be read.
+    """
+    repositories = await _list_repositories(cluster, engine)
+    reads = (engine.fetch_snapshots(repository, [name], indices=False) for repository in repositories)
+    results = await asyncio.gather(*reads, return_exceptions=True)
+    found = [result[name] for result in results if isinstance(result, dict) and name in result]
+    for result in results:
+        if isinstance(result, BaseException) and not (found and isinstance(result, EngineError)):
+            raise result
+    return _drop_duplicates(found, repositories)
 
 
-def select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
-    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.observed.name}] or [
-        snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
-    ]
-    if not matches:
-        raise _make_not_found_error(cluster, known, ref)
-    return matches[0]
+async def locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:
+    """Return the snapshot with this name or ID, without its indices.
+
+    Of several with the same name, this returns the one in a writable repository, because a rotation leaves the others
+    behind. Raises NotFoundError, RefusedError if the name is still ambiguous, and EngineError.
+    """
+    found = await find_snapshots_by_name(cluster, engine, ref)
+    if not found:
+        return await _find_in_listings(cluster, engine, ref)
+    if len(found) == 1:
+        return found[0]
+    writable = {repository.name for repository in await engine.list_repositories() if not repository.read_only}
+    first, *others = [snapshot for snapshot in found if snapshot.repository in writable] or found
+    if others:
+        repositories = format_names([quote_name(snapshot.repository) for snapshot in (first, *others)])
+        raise RefusedError(
+            f"different snapshots are named {quote_name(ref)}, in the repositories {repositories}",
+            remedy=advise("use the `snapshot_id` from `shardlift snapshot list {} --json`", cluster.name),
+        )
+    return first
 
 
-def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
-    hint = format_name_suggestion(ref, [snapshot.observed.name for snapshot in known])
-    return NotFoundError(
+async def _find_in_listings(cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:
+    """Find a snapshot by its ID, or one whose details are unreadable by its name."""
+    repositories = await _list_repositories(cluster, engine)
+    listed = [snapshot for repository in repositories for snapshot in await engine.list_snapshots(repository, ())]
+    for snapshot_id, snapshot in _assign_ids(cluster, _drop_duplicates(listed, repositories)).items():
+        if snapshot.name == ref or snapshot_id == normalize_keyword(ref):
+            return (await engine.add_snapshot_details([snapshot]))[0]
+    hint = format_name_suggestion(ref, [snapshot.name for snapshot in listed])
+    raise NotFoundError(
         f"cluster {cluster.name} has no snapshot {ref!r}",
         field="snapshot",
         value=ref,
@@ -175,19 +167,34 @@ def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str)
     )
 
 
-def _build_snapshot(
-    cluster: Cluster, observed: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
-) -> Snapshot:
-    """Combine the engine's snapshot details with Shardlift's metadata.
+async def _list_repositories(cluster: Cluster, engine: Engine) -> list[str]:
+    """Return the names of the repositories. The one that most likely receives the cluster's snapshots is first."""
 
-    The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
-    """
-    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), observed.name))
-    return Snapshot(
-        snapshot_id, metadata.description, metadata.automatic, observed, verification_error=verification_error
-    )
+    def get_rank(repository: ObservedRepository) -> tuple[bool, bool, bool]:
+        return repository.read_only, repository.name != cluster.snapshots.bucket, repository.name != REPOSITORY
+
+    return [repository.name for repository in sorted(await engine.list_repositories(), key=get_rank)]
 
 
-def _get_start_timestamp(snapshot: Snapshot) -> float:
-    at = snapshot.observed.started_at
-    return at.timestamp() if at else 0
+def _drop_duplicates(snapshots: Iterable[ObservedSnapshot], repositories: Sequence[str]) -> list[ObservedSnapshot]:
+    """Sort by repository, and keep each snapshot once, because a location can be registered under several names."""
+    unique: dict[tuple[str, str], ObservedSnapshot] = {}
+    for snapshot in sorted(snapshots, key=lambda snapshot: repositories.index(snapshot.repository)):
+        unique.setdefault((snapshot.name, snapshot.uuid), snapshot)
+    return list(unique.values())
+
+
+def _assign_ids(cluster: Cluster, snapshots: Collection[ObservedSnapshot]) -> dict[str, ObservedSnapshot]:
+    """Derive the IDs from the names, so that they need not be stored. A repeated name also uses its repository."""
+    namespace = uuid.UUID(cluster.id)
+    by_id: dict[str, ObservedSnapshot] = {}
+    for snapshot in snapshots:
+        snapshot_id = str(uuid.uuid5(namespace, snapshot.name))
+        if snapshot_id in by_id:
+            snapshot_id = str(uuid.uuid5(namespace, f"{snapshot.repository}/{snapshot.name}"))
+        by_id[snapshot_id] = snapshot
+    return by_id
+
+
+def _get_start_timestamp(snapshot: ObservedSnapshot) -> float:
+    return snapshot.started_at.timestamp() if snapshot.started_at else 0

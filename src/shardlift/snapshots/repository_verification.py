@@ -5,6 +5,7 @@ decides what a result means.
 """
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from shardlift.engine.protocol import Engine
@@ -40,10 +41,7 @@ class RepositoryVerifier:
         try:
             async with active_timeout(_TIMEOUT_S):
                 snapshots = await self.engine.list_snapshots(repository, ())
-                if await self.engine.verify_repository(repository):
-                    # It also fails if a node leaves the cluster at that moment.
-                    await self.clock.sleep(_RETRY_DELAY_S)
-                    result = replace(result, failure=await self.engine.verify_repository(repository))
+                result = replace(result, failure=await self._find_failure(repository))
         except TimeoutError:
             result = replace(result, skipped=f"the verification did not finish within {_TIMEOUT_S:.0f} s")
         except EngineError as error:
@@ -53,12 +51,29 @@ class RepositoryVerifier:
         )
         return recorded.results[repository]
 
-    async def verify_all(self) -> Verifications:
-        """Verify all writable repositories in parallel. Return the cluster's records."""
+    async def verify_on_new_version(self, repository: str) -> str:
+        """Return why the repository fails verification, or an empty string if it passes or that is unknown.
+
+        The result is not recorded. It would disqualify the snapshots that the old version can still restore.
+        """
+        with suppress(EngineError, TimeoutError):
+            async with active_timeout(_TIMEOUT_S):
+                return await self._find_failure(repository)
+        return ""
+
+    async def _find_failure(self, repository: str) -> str:
+        if not await self.engine.verify_repository(repository):
+            return ""
+        await self.clock.sleep(_RETRY_DELAY_S)  # it also fails if a node leaves the cluster at that moment
+        return await self.engine.verify_repository(repository)
+
+    async def verify_all(self, only: str | None = None) -> Verifications:
+        """Verify all writable repositories in parallel, or `only` one. Return the cluster's records."""
         try:
             async with active_timeout(_TIMEOUT_S):
                 locations = await fetch_writable_locations(self.engine)
         except EngineError, TimeoutError:  # the rules report an unreachable cluster and unreadable repositories
             return self.cluster.verifications
-        await asyncio.gather(*(self.verify(name, location) for name, location in locations.items()))
+        wanted = {name: location for name, location in locations.items() if only in {None, name}}
+        await asyncio.gather(*(self.verify(name, location) for name, location in wanted.items()))
         return await self.store.load_verifications(self.cluster.id)

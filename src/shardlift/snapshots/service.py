@@ -1,8 +1,8 @@
 """Snapshot management: manual and scheduled creation, listing and deletion.
 
 The engine is the source of truth for which snapshots exist. Shardlift stores only what engines do not report:
-descriptions, which snapshots were automatic, and the cluster's objects at that time. All snapshots of a cluster go to
-one repository: a directory that its nodes share, or an adopted cluster's existing repository.
+descriptions, which snapshots were automatic, and the cluster's objects at that time. New snapshots go to the repository
+that `planning.repositories` chooses.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -19,7 +19,6 @@ from shardlift.errors import (
     EngineError,
     RefusedError,
     ShardliftError,
-    UsageError,
     report_completed,
 )
 from shardlift.execution.backend import ClusterBackend
@@ -29,32 +28,35 @@ from shardlift.execution.downtime.rotation import RepositoryRotator, Rotation
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
-from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
     ObservedSnapshot,
     Snapshot,
     SnapshotSettings,
+    SnapshotState,
 )
-from shardlift.model.backups import Mount
+from shardlift.model.backups import REPOSITORY, Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.values import parse_comma_list
 from shardlift.planning.advice.rotation import advise_unrotated, describe_unrotated
-from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
-from shardlift.snapshots.canary import CanarySnapshotChecker
+from shardlift.planning.repositories import advise_repository_repair, advise_repository_rotation
 from shardlift.snapshots.canary_request import CanarySnapshotRequester
-from shardlift.snapshots.listing import SnapshotLister, select_snapshot
+from shardlift.snapshots.listing import SnapshotLister, SnapshotListing, find_snapshots_by_name, locate_snapshot
 from shardlift.snapshots.repository import (
     NoRepositoryError,
     add_repository,
+    fetch_repository_choice,
     fetch_repository_location,
+    require_deletable,
     require_safe_repository,
+    require_snapshot_privilege,
     require_working_repository,
     resolve_repository,
 )
 from shardlift.snapshots.retention import list_expired_snapshots
-from shardlift.snapshots.starter import SnapshotStarter
+from shardlift.snapshots.starter import SnapshotOrder, SnapshotStarter
+from shardlift.snapshots.taker import SnapshotChecker, SnapshotTaker
 from shardlift.snapshots.validation import (
     validate_index_patterns,
     validate_name_and_description,
@@ -100,47 +102,62 @@ class SnapshotService:
     @needs_permission(Permission.READ)
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
-        async with self._backend.open_engine(cluster) as engine:
-            current = await self._lister.list_snapshots(cluster, engine)
-            archived = await self._lister.list_archived_snapshots(cluster, engine, current)
-            return await self._mark_snapshots(cluster, engine, (*current, *archived))
+        return (await self.read_listing(cluster)).snapshots
 
     @needs_permission(Permission.READ)
-    async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
-        """Return the snapshot with this name, or None. Faster than listing all snapshots. Raises EngineError."""
+    async def read_listing(self, cluster: Cluster) -> SnapshotListing:
+        """Like `list`, but also report the repositories that could not be read."""
         async with self._backend.open_engine(cluster) as engine:
-            found = await self._lister.find_snapshot(cluster, engine, name)
-            return found and (await self._mark_snapshots(cluster, engine, [found]))[0]
+            listing = await self._lister.list_snapshots(cluster, engine)
+            return replace(listing, snapshots=await self._mark_snapshots(cluster, engine, listing.snapshots))
 
-    @needs_permission(Permission.CHECK)
-    async def find_snapshot_blocker(self, cluster: Cluster) -> ShardliftError | None:
-        """Return the error that would prevent a snapshot even on an idle cluster, or None. Changes nothing."""
-        try:
-            async with self._backend.open_engine(cluster) as engine:
-                repository = await resolve_repository(cluster, engine, writes=True)
-                listed = await engine.list_snapshots(repository, ())
-                await require_safe_repository(self._store, cluster, engine)
-                if (recorded := await self._snapshot_store.load_verifications(cluster.id)).results:
-                    require_working_repository(
-                        cluster,
-                        repository,
-                        recorded.find_result(repository, await fetch_repository_location(cluster, engine)),
-                    )
-            await self._starter.check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
-        except (RefusedError, UsageError, EngineError) as error:
-            return error
-        return None
+    @needs_permission(Permission.READ)
+    async def load(self, cluster: Cluster, ref: str) -> Snapshot:
+        """Return the snapshot with this name or ID. Raises NotFoundError and EngineError.
+
+        Clients poll a running snapshot, so that has neither its indices nor its `required_version`.
+        """
+        async with self._backend.open_engine(cluster) as engine:
+            found = await locate_snapshot(cluster, engine, ref)
+            if found.state is SnapshotState.RUNNING:
+                return await self._lister.describe_snapshot(cluster, engine, found)
+            return await self._describe_with_indices(cluster, engine, found)
+
+    @needs_permission(Permission.SEE)  # like the plan of a rebuild
+    async def choose_repository(self, cluster: Cluster, requested: str = "") -> str:
+        """Return the repository for a new snapshot. Raises RefusedError if none is possible. Changes nothing."""
+        async with self._backend.open_engine(cluster) as engine:
+            repository = await resolve_repository(cluster, engine, requested)
+            await require_safe_repository(self._store, cluster, engine, repository)
+            if (recorded := await self._snapshot_store.load_verifications(cluster.id)).results:
+                location = await fetch_repository_location(engine, repository)
+                require_working_repository(cluster, repository, recorded.find_result(repository, location))
+            await require_snapshot_privilege(cluster, engine)
+        return repository
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
-    async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
+    async def store_repository_choice(self, cluster: Cluster, requested: str) -> Cluster:
+        """Store the repository that a request has named, and return the cluster. Raises NoRepositoryError."""
+        if not requested:
+            return cluster
+        async with self._backend.open_engine(cluster) as engine:
+            await resolve_repository(cluster, engine, requested)
+        await self._snapshot_store.store_repository_choice(cluster.id, requested)
+        return await self._store.load_cluster(cluster.id)
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def create(
+        self, cluster: Cluster, name: str, *, description: str = "", indices: str = "", repository: str = ""
+    ) -> Snapshot:
         """Start a snapshot without waiting for it to finish.
 
         `indices`: comma-separated names and patterns; all by default.
+        `repository`: where it goes, and all later ones.
 
         During a task, it works only while the canary waits, and only if the old version can restore the snapshot.
 
         Raises UsageError for a duplicate or malformed name, BusyError while a task or another snapshot runs,
-        NoRepositoryError if the nodes have no snapshot directory, RefusedError if the repository fails verification,
+        NoRepositoryError if there is no repository for it, RefusedError if the repository fails verification,
         and EngineError.
         """
         set_audit_action("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
@@ -148,27 +165,18 @@ class SnapshotService:
         indices = ",".join(parse_comma_list(indices))
         validate_index_patterns(indices)
         set_audit_action("snapshot.create", subject=name)
-        cluster = await self._store.load_cluster(cluster.id)
+        cluster = await self.store_repository_choice(await self._store.load_cluster(cluster.id), repository)
         if (task := cluster.running_task) is not None and task.has_waiting_canary:
             return await self._create_during_approval_wait(cluster, task.id, name, description, indices)
         async with self._lock_cluster(cluster) as (engine, lease):
             history = await self._lister.fetch_version_history(cluster, engine)
-            note = SnapshotNote(description)
-            started = await self._starter.start(lease, cluster, engine, name, note, indices=indices)
-            return history.mark_snapshots([started])[0]
+            order = SnapshotOrder(await resolve_repository(cluster, engine), name, SnapshotNote(description), indices)
+            return history.mark_snapshots([await self._starter.start(lease, cluster, engine, order)])[0]
 
     @needs_permission(Permission.INTERNAL)
-    async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
-        """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`.
-
-        If an earlier, unanswered request starts the snapshot, that one is returned.
-        """
-        async with self._backend.open_engine(cluster) as engine:
-            await self._create_sender(lease, engine).settle(format_snapshot_subject(name))
-            if (existing := await self._lister.find_snapshot(cluster, engine, name)) is not None:
-                return existing
-            await require_safe_repository(self._store, cluster, engine)
-            return await self._starter.start(lease, cluster, engine, name, SnapshotNote(description))
+    def create_taker(self, lease: Lease, cluster: Cluster, engine: Engine) -> SnapshotTaker:
+        """Return what takes the requested snapshots of a job that holds the lease."""
+        return SnapshotTaker(self._starter, lease, cluster, engine)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def create_partial_snapshot(
@@ -179,48 +187,36 @@ class SnapshotService:
         Raises the same errors as `create`, except that a failed verification only marks the snapshot.
         """
         async with self._backend.open_engine(cluster) as engine:
-            await require_safe_repository(self._store, cluster, engine)
-            return await self._starter.start(
-                lease, cluster, engine, name, note, indices=",".join(indices) or "-*", partial=True
-            )
+            repository = await resolve_repository(cluster, engine)
+            order = SnapshotOrder(repository, name, note, ",".join(indices) or "-*", partial=True, is_safeguard=True)
+            return await self._starter.start(lease, cluster, engine, order)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def find_verification_error(self, cluster: Cluster) -> str:
         """Verify the cluster's repository. Return why it fails, or an empty string if it passes or that is unknown."""
         with suppress(NoRepositoryError, EngineError):
             async with self._backend.open_engine(cluster) as engine:
-                return (
-                    await self._starter.verify_repository(
-                        cluster, engine, await resolve_repository(cluster, engine, writes=True)
-                    )
-                ).failure
+                repository = await resolve_repository(cluster, engine)
+                return (await self._starter.verify_repository(cluster, engine, repository)).failure
         return ""
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
         """Delete a snapshot by ID or name, stopping it if it is still running.
 
-        Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
+        Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it, or if its repository may be
+        another cluster's.
         """
         set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            current = await self._lister.list_snapshots(cluster, engine, ())
-            archived = await self._lister.list_archived_snapshots(cluster, engine, current)
-            snapshot = select_snapshot(cluster, (*current, *archived), ref)
-            set_audit_action("snapshot.delete", subject=snapshot.observed.name)
-            if snapshot.archive:
-                raise RefusedError(
-                    f"the snapshot {quote_name(snapshot.observed.name)} is in the read-only repository "
-                    f"{quote_name(snapshot.archive)}, since a rollback",
-                    remedy=advise("`shardlift docs snapshots#after-a-rollback` explains how to free its space"),
-                )
-            repository = await resolve_repository(cluster, engine)
-            await verify_repositories(
-                engine, self._create_journal(lease), repository
-            )  # while the snapshot is still evidence
+            snapshot = await locate_snapshot(cluster, engine, ref)
+            set_audit_action("snapshot.delete", subject=snapshot.name)
+            await require_deletable(await self._store.load_cluster(cluster.id), engine, snapshot)
+            journal = self._create_journal(lease)
+            await verify_repositories(engine, journal, snapshot.repository)  # while the snapshot is still evidence
             await self._delete_snapshots(lease, cluster, engine, [snapshot])
-            with report_completed([f"the snapshot {snapshot.observed.name} was deleted"]):
-                await verify_repositories(engine, self._create_journal(lease), repository)
+            with report_completed([f"the snapshot {snapshot.name} was deleted"]):
+                await verify_repositories(engine, journal, snapshot.repository)
 
     @needs_permission(Permission.ROLL_BACK)
     async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
@@ -234,7 +230,7 @@ class SnapshotService:
             if (
                 get_cluster_type(cluster.driver).is_provisioned
                 and await journal.load_abandoned_history()
-                and not await fetch_repository_location(cluster, engine)
+                and not await fetch_repository_location(engine, REPOSITORY)
             ):
                 await add_repository(self._backend, self._create_sender(lease, engine), cluster)
             rotator, done = RepositoryRotator(engine, journal), list[str]()
@@ -259,16 +255,9 @@ class SnapshotService:
         validate_settings(settings)
         if delete_automatic:
             async with self._lock_cluster(cluster) as (engine, lease):
-                await self._delete_snapshots(
-                    lease,
-                    cluster,
-                    engine,
-                    [
-                        snapshot
-                        for snapshot in await self._lister.list_snapshots_with_selected_details(cluster, engine)
-                        if snapshot.automatic
-                    ],
-                )
+                chosen = (await fetch_repository_choice(cluster, engine)).repository
+                automatic = await self._lister.list_automatic_snapshots(cluster, engine, chosen.name) if chosen else []
+                await self._delete_snapshots(lease, cluster, engine, [entry.observed for entry in automatic])
         before = cluster.snapshots
         same = (before.automatic, before.period, before.frequency) == (
             settings.automatic,
@@ -311,14 +300,14 @@ class SnapshotService:
         cluster = await self._store.load_cluster(schedule.cluster_id)
         async with self._lock_cluster(cluster) as (engine, lease):
             await self._create_sender(lease, engine).settle(format_snapshot_subject(name))
-            listed = await self._lister.list_snapshots_with_selected_details(cluster, engine, name)
+            repository = await resolve_repository(cluster, engine)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
-            if name in {entry.observed.name for entry in listed if not entry.observed.foreign}:
+            existing = (await engine.fetch_snapshots(repository, [name], indices=False)).get(name)
+            if existing is not None and not existing.foreign:
                 return  # the process crashed after taking the snapshot, but before recording it
-            await self._delete_expired_snapshots(lease, cluster, engine, listed)
-            snapshot = await self._starter.start(
-                lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
-            )
+            await self._delete_expired_snapshots(lease, cluster, engine, repository)
+            order = SnapshotOrder(repository, name, SnapshotNote(automatic=True), schedule.settings.indices)
+            snapshot = await self._starter.start(lease, cluster, engine, order)
             if snapshot.observed.unsafe:
                 _log.warning(
                     "automatic snapshot may not restore", snapshot=name, remedy=advise_repository_rotation(cluster.name)
@@ -332,16 +321,14 @@ class SnapshotService:
                 )
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
-    async def _delete_expired_snapshots(
-        self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]
-    ) -> None:
+    async def _delete_expired_snapshots(self, lease: Lease, cluster: Cluster, engine: Engine, repository: str) -> None:
         """Delete expired automatic snapshots, except for those that back a mounted index."""
-        if not (automatic := [entry for entry in listed if entry.automatic]):
+        if not (automatic := await self._lister.list_automatic_snapshots(cluster, engine, repository)):
             return
         history = await self._lister.fetch_version_history(cluster, engine)
         for snapshot in list_expired_snapshots(cluster, automatic, history, self._clock.now()):
             try:
-                await self._delete_snapshots(lease, cluster, engine, [snapshot])
+                await self._delete_snapshots(lease, cluster, engine, [snapshot.observed])
             except (EngineError, RefusedError) as error:  # must not prevent the new snapshot
                 _log.warning(
                     "could not delete an old snapshot",
@@ -358,9 +345,14 @@ class SnapshotService:
         async with self._backend.open_engine(cluster) as engine:
             requester = CanarySnapshotRequester(self._starter, self._leases, cluster, engine)
             skipped = await requester.start(task_id, name, description, indices)
-        if (started := await self.find(cluster, name)) is None:
-            raise EngineError(f"the snapshot {name} was deleted as soon as it had started", remedy="try again")
-        return replace(started, skipped=skipped)
+            if not (found := await find_snapshots_by_name(cluster, engine, name)):
+                raise EngineError(f"the snapshot {name} was deleted as soon as it had started", remedy="try again")
+            return replace(await self._describe_with_indices(cluster, engine, found[0]), skipped=skipped)
+
+    async def _describe_with_indices(self, cluster: Cluster, engine: Engine, found: ObservedSnapshot) -> Snapshot:
+        found = (await engine.fetch_snapshots(found.repository, [found.name])).get(found.name, found)
+        described = await self._lister.describe_snapshot(cluster, engine, found)
+        return (await self._mark_snapshots(cluster, engine, [described]))[0]
 
     async def _mark_snapshots(
         self, cluster: Cluster, engine: Engine, listed: Sequence[Snapshot]
@@ -369,11 +361,11 @@ class SnapshotService:
         if not listed:
             return ()
         if cluster.running_task is not None:
-            await CanarySnapshotChecker(self._store, cluster, engine).close_ended_requests(cluster.running_task.id)
+            await SnapshotChecker(self._store, cluster, engine).close_ended_requests(cluster.running_task.id)
         return (await self._lister.fetch_version_history(cluster, engine)).mark_snapshots(listed)
 
     async def _delete_snapshots(
-        self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]
+        self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[ObservedSnapshot]
     ) -> None:
         """Delete the given snapshots.
 
@@ -384,17 +376,16 @@ class SnapshotService:
             return
         mounts = await engine.list_mounted_indices()
         for snapshot in snapshots:
-            _require_not_mounted(snapshot.observed, mounts)
-        repository = await resolve_repository(cluster, engine)
+            _require_not_mounted(snapshot, mounts)
         done: list[str] = []
         with report_completed(done):
             for snapshot in snapshots:
-                name = snapshot.observed.name
+                repository, name = snapshot.repository, snapshot.name
                 result = SnapshotResult(repository, name, exists=False)
                 change = ClusterChange(format_snapshot_subject(name), f"delete the snapshot {quote_name(name)}", result)
                 await self._create_sender(lease, engine).send(change, partial(engine.delete_snapshot, repository, name))
                 done.append(f"the snapshot {name} was deleted")
-                await self._objects.delete(cluster.project_id, snapshot.observed.uuid)
+                await self._objects.delete(cluster.project_id, snapshot.uuid)
 
     def _create_sender(self, lease: Lease, engine: Engine) -> ChangeSender:
         return ChangeSender.from_journal(self._create_journal(lease), engine)

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 
 import structlog
 
@@ -24,6 +25,7 @@ from shardlift.model import (
     Snapshot,
     SnapshotState,
 )
+from shardlift.model.backups import REPOSITORY
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.snapshot import VerificationResult
@@ -32,8 +34,8 @@ from shardlift.snapshots.listing import SnapshotLister
 from shardlift.snapshots.repository import (
     add_repository,
     fetch_repository_location,
+    require_safe_repository,
     require_working_repository,
-    resolve_repository,
 )
 from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.store.encryption import EncryptionError
@@ -48,6 +50,23 @@ ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
 _SNAPSHOTS_MAX = 500
 
 _log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotOrder:
+    """A snapshot to start. `indices` is empty for all.
+
+    `partial`: it skips unavailable shards.
+    `is_safeguard`: it precedes an upgrade, a rebuild or a restore. It then does not count against the limit, and is
+    refused in a repository that is unsafe after a rollback.
+    """
+
+    repository: str
+    name: str
+    note: SnapshotNote
+    indices: str = ""
+    partial: bool = False
+    is_safeguard: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,60 +84,47 @@ class SnapshotStarter:
         lease: Lease,
         cluster: Cluster,
         engine: Engine,
-        name: str,
-        metadata: SnapshotNote,
-        *,
-        indices: str = "",
-        partial: bool = False,
-        before_sending: Callable[[str], Awaitable[None]] | None = None,
+        order: SnapshotOrder,
+        before_sending: Callable[[], Awaitable[None]] | None = None,
     ) -> Snapshot:
-        """Start a snapshot. `before_sending` receives the repository's name once nothing else prevents it."""
-        repository = await resolve_repository(cluster, engine, writes=True)
+        """Start a snapshot. `before_sending` runs once nothing else prevents it."""
+        repository, name = order.repository, order.name
         journal = RollbackJournal(self.store.database, lease)
         changes = ChangeSender.from_journal(journal, engine)
         await changes.settle(format_snapshot_subject(name))
-        listed = await engine.list_snapshots(repository, ())
-        _require_no_conflict(cluster, name, listed)
+        listed = await _list_all_snapshots(engine, repository)
+        _require_no_conflict(cluster, order, listed)
         names = {snapshot.name for snapshot in listed}
-        await self.check_snapshot_limit(cluster, names, name)
-        if get_cluster_type(cluster.driver).is_provisioned:
+        if order.is_safeguard:
+            await require_safe_repository(self.store, cluster, engine, repository)
+        else:
+            await self._check_snapshot_limit(cluster, names, name)
+        if get_cluster_type(cluster.driver).is_provisioned and repository == REPOSITORY:
             await add_repository(self.backend, changes, cluster)
         await verify_repositories(engine, journal, repository)
         verification = await self.verify_repository(cluster, engine, repository)
         # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
-        if not (metadata.automatic or partial or verification.skipped):
+        if not (order.note.automatic or order.partial or verification.skipped):
             require_working_repository(cluster, repository, verification)
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
-        await self.snapshot_store.write_note(cluster.id, name, metadata, names)
+        await self.snapshot_store.write_note(cluster.id, name, order.note, names)
         objects = await _read_objects(cluster, engine)
-        change = ClusterChange(
-            format_snapshot_subject(name), f"start the snapshot {name}", SnapshotResult(repository, name, exists=True)
-        )
         if before_sending is not None:
-            await before_sending(repository)
-        try:
-            await changes.send(change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=partial))
-        except UnknownOutcomeError as error:
-            error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
-            raise
-        except EngineError as error:
-            if error.status == 404:  # noqa: PLR2004  # Not Found
-                known = sorted({copy.index for copy in await engine.fetch_shards()})
-                missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
-                remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
-                raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
-            raise
+            await before_sending()
+        await _send_order(cluster, changes, order)
         if not cluster.snapshots.enabled:
-            await self.snapshot_store.enable(cluster.id)
-        started = await SnapshotLister(self.store, self.snapshot_store).find_snapshot(cluster, engine, name)
+            await self.snapshot_store.update_settings(cluster.id, enabled=True)
+        started = (await engine.fetch_snapshots(repository, [name])).get(name)
         if started is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        skipped = await self._save_objects(cluster, started.observed, objects, listed)
-        recorded = await self.snapshot_store.update_verifications(
-            cluster.id, lambda known: known.add_snapshot(repository, started.observed)
+        if not started.is_own and repository != REPOSITORY:  # before 7.3, Elasticsearch drops the mark to choose it by
+            await self.snapshot_store.store_repository_choice(cluster.id, repository)
+        skipped = await self._save_objects(cluster, started, objects, listed)
+        await self.snapshot_store.update_verifications(
+            cluster.id, lambda known: known.add_snapshot(repository, started)
         )
-        (observed,) = recorded.mark_snapshots(repository, verification.location, [started.observed])
-        return replace(started, observed=observed, skipped=skipped)
+        lister = SnapshotLister(self.store, self.snapshot_store)
+        return replace(await lister.describe_snapshot(cluster, engine, started), skipped=skipped)
 
     async def _save_objects(
         self,
@@ -139,9 +145,9 @@ class SnapshotStarter:
 
     async def verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
         verifier = RepositoryVerifier(self.snapshot_store, self.clock, cluster, engine)
-        return await verifier.verify(repository, await fetch_repository_location(cluster, engine))
+        return await verifier.verify(repository, await fetch_repository_location(engine, repository))
 
-    async def check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
+    async def _check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str) -> None:
         """Raise UsageError if the cluster has reached the snapshot limit.
 
         Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
@@ -162,8 +168,40 @@ class SnapshotStarter:
             )
 
 
-def _require_no_conflict(cluster: Cluster, name: str, listed: Sequence[ObservedSnapshot]) -> None:
-    running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
+async def _send_order(cluster: Cluster, changes: ChangeSender, order: SnapshotOrder) -> None:
+    engine, repository, name, indices = changes.engine, order.repository, order.name, order.indices
+    result = SnapshotResult(repository, name, exists=True)
+    change = ClusterChange(format_snapshot_subject(name), f"start the snapshot {name}", result)
+    try:
+        await changes.send(
+            change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=order.partial)
+        )
+    except UnknownOutcomeError as error:
+        error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
+        raise
+    except EngineError as error:
+        if error.status == HTTPStatus.NOT_FOUND and indices:
+            known = sorted({copy.index for copy in await engine.fetch_shards()})
+            missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
+            remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
+            raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
+        raise
+
+
+async def _list_all_snapshots(engine: Engine, target: str) -> list[ObservedSnapshot]:
+    """List the target repository, and the other writable ones that can be read. Shardlift's records span them all."""
+    listed = list(await engine.list_snapshots(target, ()))
+    for repository in await engine.list_repositories():
+        if repository.name != target and repository.can_receive_backups:
+            with suppress(EngineError):
+                listed += await engine.list_snapshots(repository.name, ())
+    return listed
+
+
+def _require_no_conflict(cluster: Cluster, order: SnapshotOrder, listed: Sequence[ObservedSnapshot]) -> None:
+    name = order.name
+    in_target = (snapshot for snapshot in listed if snapshot.repository == order.repository)
+    running = next((snapshot.name for snapshot in in_target if snapshot.state is SnapshotState.RUNNING), None)
     if running is not None:
         raise BusyError(
             f"cluster {cluster.name} is taking the snapshot {running}",

@@ -235,7 +235,7 @@ async def _insert_job(connection: AsyncConnection, new: Job) -> None:
         raise make_task_conflict_error(new.cluster_id, running)
     rebuilds = [asdict(rebuild) for rebuild in new.rebuilds]
     values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds, results=None)
-    values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex}
+    values |= {"snapshot": new.request.snapshot is not False, "reindex": new.request.reindex}
     values |= {"comparison": new.comparison and to_json(new.comparison), "waiting_for": encode_wait(new.waits)}
     await connection.execute(insert(job).values(values | {"look_at": new.waits and new.waits.until}))
 

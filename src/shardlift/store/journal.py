@@ -2,11 +2,12 @@
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
 from sqlalchemy import (
+    ColumnElement,
     Executable,
     Insert,
     Text,
@@ -25,6 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.errors import FencedError
 from shardlift.model import Node, Plan, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.model.claim import CLAIM_PREFIX
+from shardlift.model.stages import Stage
 from shardlift.model.task import get_failure_cause
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.store.access import load_access
@@ -32,6 +34,7 @@ from shardlift.store.codec import (
     decode_policy,
     decode_upgrade_periods,
     encode_plan,
+    encode_policy,
     encode_upgrade_periods,
     encode_wait,
     from_row,
@@ -59,9 +62,9 @@ _CHECK_LEASE = (
 )
 # Each journal write does this first. It locks the task, so that revisions follow the order of the commits.
 _BUMP_REVISION = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
-_CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.rejected, task.c.policy).where(
-    task.c.id == bindparam("of_task")
-)
+_CONTROL = select(
+    task.c.aborting, task.c.paused, task.c.approved, task.c.approval_pending, task.c.rejected, task.c.policy
+).where(task.c.id == bindparam("of_task"))
 _UNRESTORED = (
     select(setting_change)
     .where(setting_change.c.cluster_id == bindparam("of_cluster"), setting_change.c.restored.is_(False))
@@ -134,6 +137,7 @@ class TaskControlState:
     approved: bool
     policy: Policy
     rejected: bool = False
+    approval_pending: bool = False
 
 
 class Journal:
@@ -273,8 +277,37 @@ class Journal:
 
     async def load_control_state(self, task_id: str) -> TaskControlState:
         for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
-            return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), row.rejected)
+            policy = decode_policy(row.policy)
+            return TaskControlState(row.aborting, row.paused, row.approved, policy, row.rejected, row.approval_pending)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
+
+    async def defer_approval(self, task_id: str) -> None:
+        """Make an approval wait for a new snapshot. Until then, the canary can be rejected again."""
+        await self._update_approval(task_id, task.c.approved, approved=False, approval_pending=True)
+
+    async def confirm_approval(self, task_id: str) -> None:
+        """Let a pending approval take effect, unless an operator has rejected the canary or aborted the task."""
+        is_wanted = task.c.approval_pending & ~(task.c.rejected | task.c.aborting)
+        await self._update_approval(task_id, is_wanted, approved=True, approval_pending=False)
+
+    async def withdraw_approval(self, task_id: str) -> None:
+        """Make the canary wait for another approval, even if a change of the policy had approved it."""
+        policy = replace((await self.load_control_state(task_id)).policy, canary=True)
+        await self._update_approval(
+            task_id, task.c.approval_pending, approval_pending=False, policy=encode_policy(policy)
+        )
+
+    async def _update_approval(self, task_id: str, condition: ColumnElement[bool], **values: object) -> None:
+        statement = update(task).where(task.c.id == task_id, condition)
+        await self._write_rows(statement.values(revision=task.c.revision + 1, **values))
+
+    async def add_snapshot_stage(self, task_id: str, stage: Stage) -> None:
+        """Record the result of a snapshot, unless the task has it already."""
+        async with self._open_fenced_transaction() as connection:
+            stages = await connection.scalar(select(task.c.snapshot_stages).where(task.c.id == task_id)) or []
+            if stage.as_dict() not in stages:
+                values = {"snapshot_stages": [*stages, stage.as_dict()], "revision": task.c.revision + 1}
+                await connection.execute(update(task).where(task.c.id == task_id).values(values))
 
     async def load_access(self) -> str | None:
         """Return the current `Cluster.access`, in which an operator may have replaced the credentials."""
@@ -442,7 +475,7 @@ async def change_upgrade_periods(
 def build_end_task_statement(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
     """Return the statement that marks a task as ended and clears its wait reason."""
     ended = update(task).where(task.c.id == task_id).values(status=str(status), fail_message=message, ended_at=at)
-    return ended.values(hold_until=None, waiting_for=None, revision=task.c.revision + 1)
+    return ended.values(hold_until=None, waiting_for=None, approval_pending=False, revision=task.c.revision + 1)
 
 
 async def load_undo_log(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:

@@ -56,6 +56,12 @@ async def reopen_rejection(database: Database, upgrade: Task) -> None:
             await connection.execute(update(task).where(task.c.id == upgrade.rejection_id).values(aborting=False))
 
 
+async def record_refused_approval(database: Database, upgrade_id: str) -> bool:
+    """Record that the approval of a held canary lacks a fresh snapshot. Return False if that has been said before."""
+    first = update(task).where(task.c.id == upgrade_id, ~task.c.approval_pending)
+    return await write_rows(database, first.values(approval_pending=True, revision=task.c.revision + 1)) == 1
+
+
 async def release_held_canary(database: Database, upgrade: Task) -> bool:
     """Approve the held canary, so that the runner lifts its exclusion. Return False if it is no longer held."""
     revised = update(task).values(revision=task.c.revision + 1)
@@ -63,7 +69,9 @@ async def release_held_canary(database: Database, upgrade: Task) -> bool:
         if not await _lock_idle_holder(connection, upgrade.id):
             return False
         await connection.execute(_build_hold_statement(upgrade.cluster_id, None))
-        await connection.execute(revised.where(task.c.id == upgrade.id, ~task.c.rejected).values(approved=True))
+        await connection.execute(
+            revised.where(task.c.id == upgrade.id, ~task.c.rejected).values(approved=True, approval_pending=False)
+        )
         await connection.execute(revised.where(task.c.id == upgrade.rejection_id).values(aborting=True))
     return True
 

@@ -1,55 +1,18 @@
-"""The snapshots that operators request while a canary waits. The holder of the cluster lease takes them."""
+"""Storage of the snapshot requests of tasks and jobs. The holder of the cluster lease takes the snapshots."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from datetime import datetime
-from enum import StrEnum
-from typing import Any
 
 from sqlalchemy import ColumnElement, Update, delete, insert, select, update
 
 from shardlift.model import TaskStatus
+from shardlift.model.snapshot_request import RequestState, SnapshotRequest
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.store.codec import from_row, to_row
 from shardlift.store.database import Database, fetch_rows, write_rows
 from shardlift.store.journal import change_upgrade_periods
 from shardlift.store.tables import snapshot_request as table
 from shardlift.store.tables import task
-
-
-class RequestState(StrEnum):
-    """The progress of a request.
-
-    SENT: the cluster may have received it.
-    STARTED: the cluster has listed the snapshot.
-    CLOSED: nothing is left to do, whether it has succeeded or not.
-    """
-
-    QUEUED = "queued"
-    SENT = "sent"
-    STARTED = "started"
-    CLOSED = "closed"
-
-
-@dataclass(frozen=True, slots=True)
-class SnapshotRequest:
-    """A request for a snapshot during a task's wait for approval.
-
-    `repository`: empty until the request is sent.
-    `skipped`: the objects that could not be saved with the snapshot.
-    `error`: the serialized error that prevented the snapshot, if any.
-    """
-
-    task_id: str
-    id: str
-    created_at: datetime
-    name: str
-    description: str
-    indices: str
-    state: RequestState = RequestState.QUEUED
-    repository: str = ""
-    skipped: tuple[str, ...] = ()
-    error: Mapping[str, Any] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,12 +25,16 @@ class SnapshotRequests:
     database: Database
     cluster_id: str
 
-    async def add(self, request: SnapshotRequest) -> bool:
+    async def add(self, request: SnapshotRequest) -> None:
+        """Store the request of a task or a job itself."""
+        await write_rows(self.database, insert(table).values(to_row(table, request)))
+
+    async def add_for_operator(self, request: SnapshotRequest) -> bool:
         """Store a request. Return False if an operator has decided on the canary, or its task has ended."""
         is_undecided = (
             task.c.id == request.task_id,
             task.c.status == str(TaskStatus.RUNNING),
-            ~(task.c.approved | task.c.rejected | task.c.aborting),
+            ~(task.c.approved | task.c.approval_pending | task.c.rejected | task.c.aborting),
         )
         async with self.database.write() as connection:
             if await connection.scalar(select(task.c.id).where(*is_undecided).with_for_update()) is None:
@@ -76,16 +43,20 @@ class SnapshotRequests:
         return True
 
     async def reload(self, request: SnapshotRequest) -> SnapshotRequest:
-        return next(iter(await self._select(*_match(request))), request)
+        return next(iter(await self._select(table.c.id == request.id)), request)
 
-    async def list_open(self, task_id: str) -> list[SnapshotRequest]:
-        """Return the task's requests that are not closed, oldest first."""
-        return await self._select(table.c.task_id == task_id, table.c.state != RequestState.CLOSED)
+    async def list_open(self, owner_id: str) -> list[SnapshotRequest]:
+        """Return the requests of a task or job that are not closed, oldest first."""
+        return await self._select(_match_owners([owner_id]), table.c.state != RequestState.CLOSED)
+
+    async def list_all(self, *owner_ids: str) -> list[SnapshotRequest]:
+        """Return the requests of these tasks and jobs, oldest first."""
+        return await self._select(_match_owners(owner_ids))
 
     async def withdraw(self, request: SnapshotRequest) -> bool:
         """Delete a request. Return False if it has already been sent."""
         is_queued = table.c.state == RequestState.QUEUED
-        return await write_rows(self.database, delete(table).where(*_match(request), is_queued)) == 1
+        return await write_rows(self.database, delete(table).where(table.c.id == request.id, is_queued)) == 1
 
     async def advance(
         self,
@@ -109,10 +80,12 @@ class SnapshotRequests:
         return [from_row(SnapshotRequest, row) for row in rows]
 
 
-def _match(request: SnapshotRequest) -> tuple[ColumnElement[bool], ...]:
-    return table.c.task_id == request.task_id, table.c.id == request.id
+def _match_owners(owner_ids: Collection[str]) -> ColumnElement[bool]:
+    return table.c.task_id.in_(owner_ids) | table.c.job_id.in_(owner_ids)
 
 
 def _build_replacement(request: SnapshotRequest, changed: SnapshotRequest) -> Update:
-    values = {name: getattr(changed, name) for name in ("state", "repository", "skipped", "error")}
-    return update(table).where(*_match(request), table.c.state == request.state).values(values)
+    values = {
+        name: getattr(changed, name) for name in ("state", "repository", "skipped", "error", "duration_s", "uuid")
+    }
+    return update(table).where(table.c.id == request.id, table.c.state == request.state).values(values)

@@ -43,14 +43,17 @@ class SnapshotStore:
             values["snapshots_until"] = until
         await write_rows(self._database, update(cluster).where(cluster.c.id == cluster_id).values(values))
 
-    async def enable(self, cluster_id: str) -> None:
-        """Enable snapshots for a cluster, leaving its other settings unchanged."""
+    async def update_settings(self, cluster_id: str, **changes: object) -> None:
+        """Change some of a cluster's snapshot settings."""
         async with self._database.write() as connection:
             match = cluster.c.id == cluster_id
             settings = await connection.scalar(select(cluster.c.snapshot_settings).where(match)) or {}
-            await connection.execute(
-                update(cluster).where(match).values(snapshot_settings={**settings, "enabled": True})
-            )
+            await connection.execute(update(cluster).where(match).values(snapshot_settings=settings | changes))
+
+    async def store_repository_choice(self, cluster_id: str, repository: str) -> None:
+        """Remember the repository that a request has named, if any."""
+        if repository:
+            await self.update_settings(cluster_id, bucket=repository)
 
     async def advance_schedule(self, cluster_id: str, until: datetime) -> None:
         """Record that Shardlift has taken all automatic snapshots due before `until`."""

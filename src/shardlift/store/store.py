@@ -384,6 +384,7 @@ class Store:
         *,
         paused: bool | None = None,
         approved: bool | None = None,
+        approval_pending: bool = False,
         resumed_at: datetime | None = None,
     ) -> None:
         """Pause or resume a RUNNING task, or approve its canary.
@@ -391,6 +392,8 @@ class Store:
         This does nothing if the task has ended. A rejected canary cannot be approved.
         """
         values: dict[str, object] = {} if approved is None else {"approved": approved}
+        if approval_pending:
+            values["approval_pending"] = ~task.c.approved
         if resumed_at is not None:
             values["resumed_at"] = resumed_at
         if paused is not None:
@@ -400,7 +403,7 @@ class Store:
             self.database,
             update(task)
             .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
-            .where(*([task.c.rejected.is_(False)] if approved else []))
+            .where(*([task.c.rejected.is_(False)] if approved or approval_pending else []))
             .values(values | {"revision": task.c.revision + 1}),
         )
 

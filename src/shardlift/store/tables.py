@@ -322,6 +322,8 @@ task = Table(
     Column("waiting_for", Text),
     # While this is set, a constraint keeps the task `at_rest`, so that it cannot start unprepared.
     Column("to_prepare", String(16)),
+    Column("approval_pending", Boolean, nullable=False, server_default=false()),
+    Column("snapshot_stages", JSON, nullable=False, server_default="[]"),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
     # At most one running task per cluster, even with concurrent requests.
@@ -402,8 +404,9 @@ setting_change = Table(
 snapshot_request = Table(
     "snapshot_request",
     metadata,
-    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), primary_key=True),
     Column("id", String(32), primary_key=True),
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE")),
+    Column("job_id", ForeignKey("job.id", ondelete="CASCADE")),
     Column("created_at", UtcTime, nullable=False),
     Column("name", String(64), nullable=False),
     Column("description", Text, nullable=False),
@@ -412,6 +415,11 @@ snapshot_request = Table(
     Column("repository", Text, nullable=False),
     Column("skipped", JSON, nullable=False),
     Column("error", JSON(none_as_null=True)),
+    Column("occasion", String(16), nullable=False),
+    Column("duration_s", Float),
+    Column("uuid", Text, nullable=False),
+    Index("ix_snapshot_request_of_task", "task_id"),
+    Index("ix_snapshot_request_of_job", "job_id"),
 )
 
 pending_change = Table(

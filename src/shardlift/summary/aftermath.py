@@ -5,15 +5,15 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from shardlift.messages.formatting import format_names
-from shardlift.messages.quoting import command
+from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
-from shardlift.model import Finding, SubStep, Task, TaskStatus
+from shardlift.model import Finding, SubStep, Task, TaskStatus, UpgradePathStatus
 from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
 from shardlift.model.finding import FindingTopic, Timing
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.release_order import get_engine_of_version
 from shardlift.planning.paths.version_advice import is_advice_for_version
-from shardlift.planning.restore_points import RestorePoint, get_source_version
+from shardlift.planning.restore_points import RestorePoint, list_source_versions
 from shardlift.planning.rules.read_only_indices import list_read_only_indices
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
@@ -37,7 +37,7 @@ def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeU
         return summary
     ways_back = tuple(_describe_way_back(point, cluster_state) for point in upgrade.restore_points)
     last_resort = None
-    if ways_back and cluster_state.phase is Phase.DONE:
+    if ways_back and upgrade.tasks and cluster_state.phase is Phase.DONE:
         latest = next((way for way in reversed(ways_back) if way.snapshots), ways_back[-1])
         title = "The way back after that" if upgrade.tasks[-1].plan.keeps else "The way back"
         last_resort = Step(title, latest.text, commands=latest.commands)
@@ -46,7 +46,7 @@ def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeU
         ways_back=ways_back,
         last_resort=last_resort,
         afterward=tuple(dict.fromkeys(_iter_remaining_steps(upgrade))),
-        changes=tuple(changes for changes in _iter_changes(upgrade) if changes.lines),
+        changes=tuple(changes for changes in _iter_changes(upgrade, cluster_state) if changes.lines),
     )
 
 
@@ -65,15 +65,20 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
         advice = as_message(f"For one that {version} can restore, see `{listing}`")
         return WayBack(reference, (), join_text((cause, advice)), (listing,))
     noun, pronoun = ("snapshot", "It") if len(point.snapshots) == 1 else ("snapshots", "The oldest")
-    age = point.ended_at and format_rounded_duration((cluster_state.now - point.ended_at).total_seconds())
+    age = point.taken_at and format_rounded_duration((cluster_state.now - point.taken_at).total_seconds())
     verb = "For the indices before their rebuild, restore" if point.is_before_rebuild else "Restore"
+    names = format_names(point.snapshots)
+    if point.repositories:
+        names += f" from repository {format_names([*map(quote_name, point.repositories)])}"
     sentences = (
-        text("{} the {} {} into a new cluster that runs {}.", verb, noun, format_names(point.snapshots), version),
+        text("{} the {} {} into a new cluster that runs {}.", verb, noun, names, version),
         text("{} is {} old, and later writes are lost.", pronoun, age) if age else "",
         f"{format_count(point.missing, 'index is', 'indices are')} in no snapshot." if point.missing else "",
         lost if point.lost else "",
         f"{describe_missing_sources(point.lost_mounts)}." if point.lost_mounts else "",
-        "" if point.is_verified else "Shardlift could not check that it still exists.",
+        "Whether it has all indices is unknown." if point.missing is None and point.is_verified else "",
+        "" if point.is_verified else "Shardlift could not check that it still exists, or that it has all indices.",
+        "No task recorded the start of this upgrade, so verify that it is older." if point.is_estimated else "",
     )
     return WayBack(reference, point.snapshots, join_text(sentences))
 
@@ -101,7 +106,7 @@ def _iter_remaining_steps(upgrade: WholeUpgrade) -> Iterator[Step]:
 def _is_due_before_approval(finding: Finding, task: Task) -> bool:
     """Return whether this is the last chance to follow advice that the first check has withheld."""
     is_open = task.status is TaskStatus.RUNNING and finding.timing is Timing.BEFORE
-    return is_open and is_advice_for_version(finding, get_source_version(task))
+    return is_open and is_advice_for_version(finding, next(iter(list_source_versions(task)), None))
 
 
 def _build_step(finding: Finding, advice: str) -> Step:
@@ -113,12 +118,22 @@ def _build_step(finding: Finding, advice: str) -> Step:
 # What has changed
 
 
-def _iter_changes(upgrade: WholeUpgrade) -> Iterator[Changes]:
+def _iter_changes(upgrade: WholeUpgrade, cluster_state: ClusterState) -> Iterator[Changes]:
     yield Changes("Renamed indices", _list_renames(upgrade.rebuilds), UPDATE_DELETION_JOBS)
     findings = [finding for task in upgrade.completing_tasks for finding in task.plan.findings]
     yield Changes("Read-only indices", list_read_only_indices(findings))
     edits = dict.fromkeys(edit for task in upgrade.tasks for edit in _list_edits(task, upgrade))
     yield Changes("Configuration edits", tuple(edits), to_sentence(EDITS_REMEDY))
+    path = cluster_state.path
+    is_path_running = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
+    if cluster_state.phase not in {Phase.APPROVAL, Phase.FAILED} and not is_path_running:
+        yield _list_own_snapshots(upgrade, cluster_state.cluster.name)
+
+
+def _list_own_snapshots(upgrade: WholeUpgrade, cluster: str) -> Changes:
+    lines = tuple(f"{own.name}, in repository {quote_name(own.repository)}" for own in upgrade.own_snapshots)
+    deletion = command("shardlift snapshot delete {} NAME", cluster)
+    return Changes("Snapshots", lines, f"They never expire. Once you no longer need a way back, run `{deletion}`.")
 
 
 def _list_edits(task: Task, upgrade: WholeUpgrade) -> Sequence[str]:

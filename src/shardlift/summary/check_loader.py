@@ -16,7 +16,7 @@ from shardlift.summary.failure import get_short_failure_cause
 
 
 async def summarize_upgrade_check(
-    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
+    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, named: bool = True
 ) -> Summary:
     """Summarize the checks of an upgrade's hops. See `build_upgrade_verdict` for the options."""
     target = service.backend.get_target_image(cluster, hops[-1].image_id)
@@ -34,7 +34,7 @@ async def summarize_upgrade_check(
         first = service.backend.get_target_image(cluster, hops[0].image_id)
         jobs = await service.comparisons.list_recent(cluster, COMPARISONS_READ)
         cost_facts = (*cost_facts, describe_last_comparison(cluster, first, jobs, now))
-    return build_upgrade_verdict(cluster, target, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
+    return build_upgrade_verdict(cluster, target, hops, now, cost_facts, named=named, causes=causes)
 
 
 async def summarize_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:

@@ -46,14 +46,12 @@ def build_upgrade_verdict(
     now: datetime,
     cost_facts: Sequence[Fact],
     *,
-    snapshot: bool = False,
     named: bool = True,
     causes: Mapping[str, str] | None = None,
 ) -> Summary:
     """Build the verdict for an upgrade to the image `final_target` from the check reports of its hops.
 
     `cost_facts`: the result of `estimate_plan_costs`.
-    `snapshot`: whether Shardlift takes a snapshot before the upgrade.
     `named`: whether the operator chose the target explicitly.
     `causes`: the failure cause of each node in the last task.
     """
@@ -69,7 +67,7 @@ def build_upgrade_verdict(
     findings = [finding for hop in hops for finding in hop.findings]
     facts = (
         *cost_facts,
-        *describe_recovery_options(cluster, hops, now, snapshot=snapshot),
+        *describe_recovery_options(cluster, hops, now),
         *describe_end_of_life(cluster, now),
     )
     summary = build_check_verdict(cluster, intent, findings, facts, final_target.reference)

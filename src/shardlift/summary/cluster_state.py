@@ -58,7 +58,7 @@ _STATES = {
     **dict.fromkeys(
         (Phase.INCOMPLETE, Phase.APPROVAL, Phase.BY_HAND, Phase.PAUSED, Phase.PATH_BLOCKED), SummaryState.NEEDS_OPERATOR
     ),
-    **dict.fromkeys((Phase.PREPARES, Phase.RUNS, Phase.PAUSES, Phase.ENDS), SummaryState.RUNNING),
+    **dict.fromkeys((Phase.PREPARES, Phase.SNAPSHOT, Phase.RUNS, Phase.PAUSES, Phase.ENDS), SummaryState.RUNNING),
     **dict.fromkeys((Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED, Phase.PATH_WAITS), SummaryState.WAITING),
 }
 
@@ -224,7 +224,7 @@ class ClusterState:
     def _approval_step(self) -> StepRow | None:
         """The sub-step in which the canary is waiting for a decision, even if the task is paused."""
         task = self.task
-        if task is None or self.phase not in {Phase.APPROVAL, Phase.PAUSED} or task.approved:
+        if task is None or self.phase not in {Phase.APPROVAL, Phase.PAUSED} or task.approved or task.approval_pending:
             return None
         return next((row for row in task.steps if row.waits and row.waits.kind is WaitKind.APPROVAL), None)
 
@@ -236,6 +236,8 @@ class ClusterState:
     def can_reject(self) -> bool:
         """Whether the waiting canary was last seen without shards, in a cluster that allows its revert."""
         wait = None if self._approval_step is None else self._approval_step.waits
+        if self.task is not None and self.task.approval_pending and not (self.task.aborting or self.task.rejected):
+            wait = next((row.waits for row in self.task.steps if row.waits and row.waits.is_for_canary), None)
         return wait is not None and WaitAction.REJECT in wait.actions and wait.evidence.get("copies_held") == 0
 
     @property

@@ -498,5 +498,5 @@ def _describe_waiting_upgrade_path(
     headline = text("{} will be upgraded to {} automatically", name, target)
     if path.look_at is not None and "window_opens" in wait.evidence:
         opens = format_time_phrase(path.look_at, cluster_state.now)
-        return headline, text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, opens)
+        return headline, text("{}Its maintenance window opens {}.", so_far, opens)
     return headline, text("{}Waiting for {}.", so_far, as_message(wait.reason))

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from shardlift.admission.checks.reports import CheckReport
 from shardlift.model import Cluster, Image, TaskStatus, UpgradePathStatus
 from shardlift.planning.recovery_method import RecoveryMethod
-from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.service.service import Service
 from shardlift.service.tasks.groups import GroupMember, GroupMemberCheck
 from shardlift.summary import state_loader
@@ -34,8 +34,8 @@ class GroupMemberLine:
         return join_text((self.status_prefix, self.status_text))
 
 
-def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) -> GroupMemberLine:
-    """Return the status line for one cluster's check. `snapshot` means that Shardlift takes a snapshot first."""
+def describe_member_check(checked: GroupMemberCheck) -> GroupMemberLine:
+    """Return the status line for one cluster's check."""
     cluster = checked.cluster
     if checked.error is not None:
         return GroupMemberLine(
@@ -52,7 +52,7 @@ def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) 
         (
             _describe_hops(checked),
             _describe_downtime(checked),
-            _describe_snapshot_coverage(checked.hops[0].check.snapshots, snapshot=snapshot),
+            _describe_snapshot_coverage(checked.hops[0].check),
         )
     )
     if host_issues := [*(finding for finding in warnings if finding["rule"] == NODE_DOWN), *host_issues]:
@@ -95,8 +95,9 @@ def _describe_downtime(checked: GroupMemberCheck) -> str:
     return f"All nodes stop together. You can roll back until you finalize{suffix}."
 
 
-def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None, *, snapshot: bool) -> str:
-    if is_new_snapshot_sufficient(snapshots, snapshot=snapshot):
+def _describe_snapshot_coverage(check: CheckReport) -> str:
+    snapshots = check.snapshots
+    if is_new_snapshot_sufficient(snapshots, check.repository):
         return ""
     if snapshots is None or snapshots.missing is None:
         return "Its snapshot status is unknown."
@@ -108,13 +109,11 @@ def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None, *, snapshot:
     return f"Not in any snapshot{restorable}: {len(snapshots.missing)} of its {snapshots.indices} indices."
 
 
-def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = False) -> Summary:
+def build_group_verdict(checks: Sequence[GroupMemberCheck]) -> Summary:
     """Build the combined check verdict for all clusters in a group."""
     ready = [check for check in checks if check.is_ready]
     target = _format_target_release([check.hops[-1].hop.image for check in checks if check.hops])
-    unsaved = sum(
-        bool(_describe_snapshot_coverage(check.hops[0].check.snapshots, snapshot=snapshot)) for check in ready
-    )
+    unsaved = sum(bool(_describe_snapshot_coverage(check.hops[0].check)) for check in ready)
     risk = f"{format_count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (
         unsaved > 0
     )

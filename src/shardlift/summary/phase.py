@@ -25,6 +25,7 @@ class Phase(StrEnum):
     """The phase of Shardlift's work on a cluster.
 
     PREPARES: the hosts are being prepared before the first node.
+    SNAPSHOT: the task is waiting for a snapshot, before the first node or an approval.
     UNREACHED: the task cannot reach the cluster or a host.
     STOPPED: the task ended early and cannot be retried.
     PATH_WAITS, PATH_BLOCKED: before or between the tasks of an upgrade path.
@@ -33,6 +34,7 @@ class Phase(StrEnum):
     NONE = auto()
     INCOMPLETE = auto()
     PREPARES = auto()
+    SNAPSHOT = auto()
     RUNS = auto()
     PAUSES = auto()
     ENDS = auto()
@@ -52,6 +54,7 @@ class Phase(StrEnum):
 
 PHASE_LABELS: Mapping[str, str] = {
     Phase.PREPARES: "preparing the hosts",
+    Phase.SNAPSHOT: "waiting for a snapshot",
     Phase.RUNS: "running",
     Phase.PAUSES: "pausing",
     Phase.ENDS: "aborting",
@@ -94,6 +97,12 @@ def _get_running_phase(task: Task) -> Phase:
         return Phase.PAUSED
     if task.waits is not None and task.waits.kind in _WAITS:
         return _WAITS[task.waits.kind]
+    if (
+        task.waits is not None
+        and task.waits.kind is WaitKind.SNAPSHOT
+        and (task.between_nodes or task.waits.is_for_canary)
+    ):
+        return Phase.SNAPSHOT
     if task.between_nodes is not None:
         return Phase.UNREACHED
     return Phase.PAUSES if task.paused else Phase.RUNS

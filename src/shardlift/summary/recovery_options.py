@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster
 from shardlift.planning.recovery_method import RecoveryMethod
 from shardlift.planning.snapshots import SnapshotCoverage
@@ -20,19 +21,14 @@ _LATER_LABEL = "After that"
 _RESTORE_CAVEAT = "into a new cluster; later writes are lost"
 
 
-def describe_recovery_options(
-    cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool
-) -> tuple[Fact, ...]:
-    """Return the recovery option for each stage of an upgrade.
-
-    Set `snapshot` if Shardlift takes a snapshot before the upgrade.
-    """
+def describe_recovery_options(cluster: Cluster, hops: Sequence[CheckReport], now: datetime) -> tuple[Fact, ...]:
+    """Return the recovery option for each stage of an upgrade."""
     first = _describe_rollback_option(cluster, hops)
-    snapshots = hops[0].snapshots
+    snapshots, repository = hops[0].snapshots, (hops[0].with_downtime or hops[0]).repository
     if first is None:
-        return (describe_restore_option(snapshots, now, snapshot=snapshot),)
+        return (describe_restore_option(snapshots, now, repository=repository),)
     return first, describe_restore_option(
-        snapshots, now, snapshot=snapshot, label="Otherwise" if first.warns else _LATER_LABEL
+        snapshots, now, repository=repository, label="Otherwise" if first.warns else _LATER_LABEL
     )
 
 
@@ -63,16 +59,16 @@ def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> 
 
 
 def describe_restore_option(
-    snapshots: SnapshotCoverage | None, now: datetime, *, snapshot: bool = False, label: str = _ROLLBACK_LABEL
+    snapshots: SnapshotCoverage | None, now: datetime, *, repository: str = "", label: str = _ROLLBACK_LABEL
 ) -> Fact:
     """Describe whether the cluster could be restored from a snapshot.
 
-    Set `snapshot` if Shardlift takes a new snapshot before the upgrade.
+    `repository` receives a new snapshot before the upgrade, unless it is empty.
     """
-    if is_new_snapshot_sufficient(snapshots, snapshot=snapshot):
+    if is_new_snapshot_sufficient(snapshots, repository):
         if snapshots and snapshots.lost_mounts:
             return Fact(label, "Incomplete", describe_missing_sources(snapshots.lost_mounts), warns=True)
-        return Fact(label, "A new snapshot", f"Restore it {_RESTORE_CAVEAT}")
+        return Fact(label, f"A new snapshot in repository {quote_name(repository)}", f"Restore it {_RESTORE_CAVEAT}")
     if snapshots is None or snapshots.missing is None:
         return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
     if not snapshots.indices:
@@ -92,9 +88,9 @@ def describe_restore_option(
     )
 
 
-def is_new_snapshot_sufficient(snapshots: SnapshotCoverage | None, *, snapshot: bool) -> bool:
+def is_new_snapshot_sufficient(snapshots: SnapshotCoverage | None, repository: str) -> bool:
     """Return whether Shardlift takes a snapshot that can undo the upgrade. In a partly upgraded cluster, none can."""
-    return snapshot and not (snapshots and snapshots.old_version)
+    return bool(repository) and not (snapshots and snapshots.old_version)
 
 
 def describe_missing_sources(mounted: Sequence[str]) -> str:
@@ -127,13 +123,15 @@ def describe_insufficient_snapshots(snapshots: SnapshotCoverage | None) -> str:
     if not snapshots.missing:
         return ""
     if len(snapshots.missing) == snapshots.indices and not snapshots.failed:
-        return "There is no usable snapshot"
+        return "No usable snapshot has the current indices"
     return _describe_missing_backups(snapshots, snapshots.missing)[1]
 
 
 def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetime) -> str:
     """Warn that approving a canary is irreversible, and give the name and age of the last usable snapshot."""
     final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
+    if snapshots is not None and snapshots.is_past_return:
+        return "All nodes run the new version, so only a snapshot from before the upgrade restores the old one."
     if gap := describe_insufficient_snapshots(snapshots):
         others = f" The others are in {format_names(snapshots.names)}." if snapshots and snapshots.names else ""
         return text("{} {}.{}", final, gap, others)
@@ -147,7 +145,7 @@ def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetim
     return text(template, final, format_names(snapshots.names), age, format_unverified_note(snapshots))
 
 
-def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool) -> list[str]:
+def list_snapshot_warnings(checks: Mapping[str, CheckReport]) -> list[str]:
     """Return a warning for each cluster that would be upgraded without rollback data or a snapshot.
 
     `checks` maps cluster names to their check reports.
@@ -156,12 +154,11 @@ def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool)
     for name, check in checks.items():
         gap = (
             ""
-            if is_new_snapshot_sufficient(check.snapshots, snapshot=snapshot)
+            if is_new_snapshot_sufficient(check.snapshots, check.repository)
             or check.recovery_method is RecoveryMethod.ROLLBACK
             else describe_insufficient_snapshots(check.snapshots)
         )
         if gap:
             when = " after you approve the canary" if check.recovery_method is RecoveryMethod.REJECT else ""
-            remedy = " --snapshot takes one first." * is_new_snapshot_sufficient(check.snapshots, snapshot=True)
-            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}.{remedy}")
+            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}.")
     return warnings

@@ -19,6 +19,7 @@ from shardlift.model import (
 )
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
+from shardlift.planning.restore_points import SnapshotInventory
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
 from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
 from shardlift.service.service import Service
@@ -29,7 +30,7 @@ from shardlift.summary.phase import Phase
 
 _MAX_RECOVERY_TASKS = 20
 _PATIENT_TIMEOUT_S = 12.0  # a request waits 10 s for an election
-_SNAPSHOTS_TIMEOUT_S = 5.0  # a command without a server has no earlier result to fall back on
+SNAPSHOTS_TIMEOUT_S = 5.0  # a command without a server has no earlier result to fall back on
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +44,14 @@ class ClusterDetails:
     settings: ClusterSettings
     snapshot_coverage: SnapshotCoverage
     rollback_coverage: SnapshotCoverage | None = None
+    inventory: SnapshotInventory | None = None
 
     @classmethod
-    def from_observation(cls, observation: Observation) -> ClusterDetails:
+    def from_observation(cls, observation: Observation, cluster: Cluster) -> ClusterDetails:
         copies = {name: len(node_copies) for name, node_copies in observation.copies_by_node.items()}
         rollback = summarize_snapshot_coverage(observation, for_rollback=True)
-        return cls(copies, observation.settings, summarize_snapshot_coverage(observation), rollback)
+        inventory = SnapshotInventory.from_observation(observation, cluster)
+        return cls(copies, observation.settings, summarize_snapshot_coverage(observation), rollback, inventory)
 
 
 async def load_project_states(service: Service, project_id: str | None) -> list[ClusterState]:
@@ -117,8 +120,8 @@ async def load_cluster_state(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
-    if state.can_approve and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
-        state = replace(state, snapshots=details.rollback_coverage)
+    if state.can_approve and (details := await fetch_cluster_details(service, state, SNAPSHOTS_TIMEOUT_S)):
+        state = replace(state, snapshots=_get_approval_coverage(state, details))
     if path is not None and path.status is UpgradePathStatus.RUNNING:
         state = replace(state, later_clusters=await service.upgrade_paths.list_later_clusters(path))
     if state.phase is Phase.STOPPED and (target := state.target) is not None:
@@ -231,8 +234,16 @@ async def fetch_elected_master(service: Service, cluster_state: ClusterState) ->
     return await service.monitor.fetch_cached(("elected", cluster_state.cluster.id), query_master, 1)
 
 
+def _get_approval_coverage(state: ClusterState, details: ClusterDetails) -> SnapshotCoverage | None:
+    """Return the snapshots that can undo an approval. Without an old node, the observation cannot tell which do."""
+    coverage = details.rollback_coverage
+    if coverage is None or coverage.old_version:
+        return coverage
+    return replace(coverage, is_past_return=all(node.version != state.cluster.version for node in state.reading.nodes))
+
+
 async def fetch_cluster_details(
-    service: Service, cluster_state: ClusterState, timeout_s: float = READ_WAIT_S
+    service: Service, cluster_state: ClusterState, timeout_s: float = READ_WAIT_S, fresh_s: float = STALE_S / 2
 ) -> ClusterDetails | None:
     """Fetch a cluster's shard counts, settings and snapshots through a cache. None while it is unreachable."""
 
@@ -245,14 +256,14 @@ async def fetch_cluster_details(
                 verifications=cluster.verifications,
                 periods=cluster.upgrade_periods,
             )
-            return ClusterDetails.from_observation(observation)
+            return ClusterDetails.from_observation(observation, cluster)
 
     if cluster_state.reading.health is None:
         return None
     members = frozenset(node.ephemeral_id for node in cluster_state.reading.nodes)
     master = await fetch_elected_master(service, cluster_state) if cluster_state.phase is Phase.APPROVAL else None
     key = "survey", cluster_state.cluster.id, hash((members, master, cluster_state.cluster.upgrade_periods))
-    return await service.monitor.fetch_cached(key, query_details, STALE_S / 2, timeout_s)
+    return await service.monitor.fetch_cached(key, query_details, fresh_s, timeout_s)
 
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

@@ -21,6 +21,7 @@ def summarize_task(cluster_state: ClusterState, records: Sequence[AuditRecord], 
         return ended.summarize_undone_task()
     by_phase = {
         Phase.PREPARES: active.summarize_preparation,
+        Phase.SNAPSHOT: active.summarize_snapshot,
         Phase.RUNS: active.summarize_running_task,
         Phase.PAUSES: active.summarize_pending_pause,
         Phase.ENDS: active.summarize_pending_abort,

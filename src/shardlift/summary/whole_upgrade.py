@@ -1,36 +1,37 @@
-"""Loading of what a whole upgrade has done, over all of its hops."""
+"""Loading of what a whole upgrade has done, over all of its hops and attempts."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from shardlift.engine.mounts import search_mount_sources
-from shardlift.jobs.snapshot_names import list_rebuild_snapshot_names
-from shardlift.model import Cluster, ObservedSnapshot, Task, TaskKind, TaskStatus, UpgradePathStatus
+from shardlift.engine.snapshot_search import SnapshotSearch
+from shardlift.model import ObservedSnapshot, SubStep, Task, TaskKind, TaskStatus, UpgradePath, UpgradePathStatus
+from shardlift.model.backups import SnapshotNeeds
+from shardlift.model.job import Job
 from shardlift.model.reindexing import RebuildResult
-from shardlift.planning.restore_points import (
-    RestorePoint,
-    SnapshotsByName,
-    drop_repeated_points,
-    find_point_before_rebuild,
-    find_restore_point,
-)
+from shardlift.model.snapshot_request import RequestState, SnapshotRequest
+from shardlift.planning.restore_points import RestorePoint, SnapshotInventory, UpgradeHistory, find_ways_back
 from shardlift.polling.monitor import FRESH_S, STALE_S
 from shardlift.service.service import Service
-from shardlift.snapshots.listing import SnapshotLister
-from shardlift.store.snapshots import SnapshotStore
+from shardlift.store.snapshot_requests import SnapshotRequests
+from shardlift.store.upgrade_history import list_upgrades
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.phase import Phase
+from shardlift.summary.state_loader import SNAPSHOTS_TIMEOUT_S, fetch_cluster_details, find_target_image
 
-_SNAPSHOTS_TIMEOUT_S = 5.0
+_PHASES = {Phase.APPROVAL, Phase.DONE, Phase.STOPPED, Phase.FAILED}
 
 
 @dataclass(frozen=True, slots=True)
 class WholeUpgrade:
-    """The tasks that have changed nodes, the rebuilds, and the ways back. Each list starts with the oldest."""
+    """The tasks that have changed nodes, the rebuilds, and the ways back. Each list starts with the oldest.
+
+    `own_snapshots`: the snapshots that its tasks and rebuilds have taken, unless they are known to be gone.
+    """
 
     tasks: Sequence[Task]
     rebuilds: Sequence[RebuildResult]
     restore_points: Sequence[RestorePoint]
+    own_snapshots: Sequence[SnapshotRequest] = ()
 
     @property
     def completing_tasks(self) -> list[Task]:
@@ -39,97 +40,96 @@ class WholeUpgrade:
 
 
 async def load_whole_upgrade(service: Service, state: ClusterState) -> WholeUpgrade | None:
-    """Load an upgrade that awaits an approval or has ended. In any other state, return None."""
-    task, path = state.task, state.path
-    if task is None or state.phase not in {Phase.APPROVAL, Phase.DONE, Phase.STOPPED}:
+    """Load an upgrade that awaits an approval, or has ended in any way. In any other state, return None."""
+    upgrade = state.undone_upgrade or state.task
+    if upgrade is None or upgrade.kind is not TaskKind.UPGRADING or state.phase not in _PHASES:
         return None
-    if task.kind is not TaskKind.UPGRADING or (state.phase is Phase.STOPPED and state.problem is not None):
-        return None
-    if path is not None and path.status is UpgradePathStatus.RUNNING and path.task_id != task.id:
+    paths = await service.upgrade_paths.list_for_cluster(state.cluster)
+    path = _find_path(paths, upgrade.id)
+    if path is not None and path.status is UpgradePathStatus.RUNNING and path.task_id != upgrade.id:
         return None  # the hop that is running reports the whole upgrade
-    task_ids = [hop.task_id for hop in path.hops if hop.task_id] if path else [task.id]
-    hops = [task if task_id == task.id else await service.load_task(task_id) for task_id in task_ids]
-    tasks = [hop for hop in hops if _has_changed_nodes(hop, state)]
-    if not tasks:
+    return await _load_upgrade(service, state, paths, path, upgrade.id)
+
+
+async def load_whole_path(service: Service, state: ClusterState, path: UpgradePath) -> WholeUpgrade | None:
+    """Load an upgrade path that has ended, perhaps after a rebuild and before its first task."""
+    paths = await service.upgrade_paths.list_for_cluster(state.cluster)
+    return await _load_upgrade(service, state, paths, path, path.task_id)
+
+
+async def _load_upgrade(
+    service: Service, state: ClusterState, paths: Sequence[UpgradePath], path: UpgradePath | None, task_id: str | None
+) -> WholeUpgrade | None:
+    history = await _load_history(service, state, paths, path, task_id)
+    if not (history.tasks or history.rebuilds or history.requests):
         return None
-    rebuilds = await service.upgrade_paths.list_rebuilds(path) if path else ()
-    listed = await _fetch_snapshots(service, state, tasks)
-    lost_mounts = await _fetch_lost_mounts(service, state, tasks) if listed else ()
-    rebuilt = {result.index for result in rebuilds}
-    points: list[RestorePoint | None] = []
-    for number, hop in enumerate(tasks, 1):
-        point = find_restore_point(hop, listed, lost_mounts)
-        if path is not None and point is not None and listed is not None:
-            names = [name for name in list_rebuild_snapshot_names(path.id, number) if name not in point.snapshots]
-            points.append(find_point_before_rebuild(hop, names, listed, rebuilt))
-        points.append(_apply_current_coverage(point, state) if point and hop.status is TaskStatus.RUNNING else point)
-    return WholeUpgrade(tasks, rebuilds, drop_repeated_points(filter(None, points)))
+    inventory = await _fetch_inventory(service, state, history)
+    own = [request for request in history.requests if request.state is not RequestState.QUEUED]
+    if inventory is not None and inventory.is_complete:
+        existing = {(snapshot.repository, snapshot.name) for snapshot in inventory.snapshots}
+        own = [request for request in own if (request.repository, request.name) in existing]
+    else:
+        own = [request for request in own if request.is_complete]
+    return WholeUpgrade(history.tasks, history.rebuilds, find_ways_back(history, inventory).points, own)
 
 
-def _has_changed_nodes(task: Task, state: ClusterState) -> bool:
-    if task.rejected or (state.undone_by is not None and state.undone_by.plan.undoes == task.id):
-        return False
-    return task.status in {TaskStatus.RUNNING, TaskStatus.SUCCESS} or bool(task.completed)
+async def _load_history(
+    service: Service, state: ClusterState, paths: Sequence[UpgradePath], path: UpgradePath | None, task_id: str | None
+) -> UpgradeHistory:
+    """Collect the path's hops or the one task, and before them any upgrades that have left the cluster half done."""
+    database = service.store.database
+    records = {record.task_id: record for record in await list_upgrades(database, state.cluster.id)}
+    older_ids = dict(zip(records, list(records)[1:], strict=False))
+    task_ids: list[str] = []
+    jobs: list[Job] = []
+    while True:  # each pass moves to an older task
+        task_ids[:0] = filter(None, [hop.task_id for hop in path.hops] if path else [task_id])
+        jobs[:0] = await service.upgrade_paths.list_jobs(path) if path else ()
+        older = records.get(older_ids.get(task_ids[0], "")) if task_ids else None
+        if older is None or older.status is TaskStatus.SUCCESS or older.rejected or older.recovery is not None:
+            break
+        path, task_id = _find_path(paths, older.task_id), older.task_id
+    kept_ids = [
+        known for known in task_ids if known in records and not (records[known].rejected or records[known].recovery)
+    ]
+    tasks = [
+        state.task if state.task and state.task.id == known else await service.load_task(known) for known in kept_ids
+    ]
+    requests = await SnapshotRequests(database, state.cluster.id).list_all(*task_ids, *(job.id for job in jobs))
+    rebuilds = [result for job in jobs for result in job.results]
+    images = filter(None, (find_target_image(service, state.cluster, task.image_id) for task in tasks))
+    targets = {image.id: image.version for image in images}
+    return UpgradeHistory([task for task in tasks if _has_changed_nodes(task)], rebuilds, requests, targets)
 
 
-def _apply_current_coverage(point: RestorePoint, state: ClusterState) -> RestorePoint:
-    """Return the way back of a waiting canary. Its indices still exist, so the snapshots of any tool can count."""
-    coverage = state.snapshots
-    if coverage is None or coverage.missing is None:
-        return point
-    lost = point.lost if coverage.missing else ()
-    return replace(
-        point, snapshots=coverage.names, ended_at=coverage.oldest_at, missing=len(coverage.missing), lost=lost
-    )
+def _find_path(paths: Sequence[UpgradePath], task_id: str) -> UpgradePath | None:
+    return next((path for path in paths if path.find_hop_number(task_id)), None)
 
 
-async def _fetch_snapshots(service: Service, state: ClusterState, tasks: Sequence[Task]) -> SnapshotsByName | None:
-    """Return the recorded and the manual snapshots that still exist, or None if the cluster does not list them."""
-    cluster = state.cluster
-    recorded = {name for task in tasks if task.plan.backup for name in task.plan.backup.snapshots}
-    notes = await SnapshotStore(service.store.database).load_snapshot_metadata(cluster.id)
-    manual = {name for name, note in notes.items() if not note.automatic}
-    if not (recorded or manual):
-        return {}
-    if state.reading.health is None:
-        return None
+def _has_changed_nodes(task: Task) -> bool:
+    """Return whether a node has received the new version, or a spare node has joined with it."""
+    if task.status in {TaskStatus.RUNNING, TaskStatus.SUCCESS} or task.completed:
+        return True
+    first_steps = {node.name: SubStep.DATA_MIGRATION if node.spare else SubStep.NODE_START for node in task.plan.nodes}
+    return any(row.begin and row.order == first_steps[row.node] for row in task.steps)
 
-    async def query_snapshots(_last: SnapshotsByName | None) -> SnapshotsByName:
-        return await _query_snapshots(service, cluster, recorded, manual)
 
-    key = "restore points", cluster.id, state.phase, hash(frozenset(recorded | manual))
+async def _fetch_inventory(service: Service, state: ClusterState, history: UpgradeHistory) -> SnapshotInventory | None:
+    """Read the snapshots that the ways back depend on. Return None if the cluster does not list them in time."""
     fresh_s = STALE_S / 2 if state.phase is Phase.APPROVAL else FRESH_S / 2  # an approval can be watched for days
-    return await service.monitor.fetch_cached(key, query_snapshots, fresh_s, _SNAPSHOTS_TIMEOUT_S)
+    details = await fetch_cluster_details(service, state, SNAPSHOTS_TIMEOUT_S, fresh_s)
+    if details is None or (inventory := details.inventory) is None:
+        return None
 
+    async def decide(snapshots: list[ObservedSnapshot]) -> SnapshotNeeds:
+        return find_ways_back(history, replace(inventory, snapshots=snapshots)).needs
 
-async def _fetch_lost_mounts(service: Service, state: ClusterState, tasks: Sequence[Task]) -> Collection[str]:
-    """Return the mounted indices whose source snapshot is gone."""
-
-    async def query_mounts(_last: Collection[str] | None) -> Collection[str]:
+    async def read_more(_last: SnapshotInventory | None) -> SnapshotInventory:
         async with service.backend.open_engine(state.cluster) as engine:
-            return [
-                mount.index for mount in (await search_mount_sources(engine, await engine.list_mounted_indices())).lost
-            ]
+            search = SnapshotSearch(engine, inventory.snapshots)
+            await search.read_until_decided(decide)
+        return replace(inventory, snapshots=search.snapshots)
 
-    if not any(task.plan.backup and task.plan.backup.has_mounts for task in tasks):
-        return ()
-    key = "lost mounts", state.cluster.id, state.phase
-    return await service.monitor.fetch_cached(key, query_mounts, STALE_S / 2, _SNAPSHOTS_TIMEOUT_S) or ()
-
-
-async def _query_snapshots(
-    service: Service, cluster: Cluster, recorded: Collection[str], manual: Collection[str]
-) -> SnapshotsByName:
-    names = {*recorded, *manual}
-    lister = SnapshotLister(service.store, SnapshotStore(service.store.database))
-    async with service.backend.open_engine(cluster) as engine:
-        history = await lister.fetch_version_history(cluster, engine)
-        own = history.mark_snapshots(await lister.list_snapshots(cluster, engine, names))
-        found: dict[str, ObservedSnapshot] = {
-            entry.observed.name: entry.observed for entry in own if entry.observed.name in names
-        }
-        elsewhere = set(recorded) - found.keys()
-        for repository in await engine.list_repositories() if elsewhere else ():
-            listed = await engine.list_snapshots(repository.name, elsewhere)
-            found |= {snapshot.name: snapshot for snapshot in listed if snapshot.name in elsewhere}
-    return found
+    listed = frozenset((snapshot.uuid, snapshot.state) for snapshot in inventory.snapshots)
+    key = "ways back", state.cluster.id, hash((listed, inventory.marks.periods, *(task.id for task in history.tasks)))
+    return await service.monitor.fetch_cached(key, read_more, fresh_s, SNAPSHOTS_TIMEOUT_S) or inventory

@@ -18,6 +18,8 @@ _TICK_S = 1.0
 _LATE_S = 0.5
 _LATE_COUNTS_S = 0.05
 _RESOLUTION_S = 0.001  # of uvloop's timers
+# Observing the whole cluster puts load on it. Wait this many seconds for each second that an observation took.
+POLL_IDLE_FACTOR = 9
 
 
 class Deadline:

@@ -43,10 +43,9 @@ from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.entities import MIB, IndexSpec
 from shardlift.store.journal import Journal
 from shardlift.summary.check_loader import summarize_upgrade_check
-from shardlift.summary.state_loader import load_cluster_state
-from shardlift.summary.summaries import summarize_cluster
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab
 
 VIRTUAL_TIME = True
@@ -345,56 +344,24 @@ async def test_new_finding_of_ignored_rule_blocks_later_hop(slow: SimulationLab,
     assert not is_new or path.waits.rules == ("target_starts",)
 
 
-async def advance_until_hop_starts(lab: SimulationLab) -> None:
-    while not (await lab.service.upgrade_paths.load_latest(lab.cluster)).begun:
-        await lab.advance_jobs()
-        await lab.clock.sleep(2)
-
-
 @pytest.mark.slow
-async def test_failed_rehearsal_precedes_the_snapshot_and_leaves_the_upgrade_pending(slow: SimulationLab) -> None:
+async def test_failed_rehearsal_precedes_the_snapshot(slow: SimulationLab) -> None:
     get_slow_driver(slow).starts = False
-    await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True))
-    assert get_slow_driver(slow).calls == []
-    await slow.advance_jobs()
-    path = await slow.service.upgrade_paths.load_latest(slow.cluster)
-    assert (path.status, path.waits.rules) == (UpgradePathStatus.RUNNING, ("target_starts",))
+    with pytest.raises(RefusedError):
+        await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True))
     assert not slow.world.snapshots
-    state = await load_cluster_state(slow.service, slow.cluster)
-    (step,) = (await summarize_cluster(slow.service, state, may_act=True, may_rebuild=True)).steps
-    assert SlowPreparationDriver.cause in step.text
 
 
 @pytest.mark.slow
-async def test_upgrade_with_snapshot_can_ignore_a_failed_rehearsal(slow: SimulationLab) -> None:
-    get_slow_driver(slow).starts = False
-    request = UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True, ignore_rules=("target_starts",))
-    started = await slow.service.upgrades.start(request)
-    assert [finding.rule for finding in started.warnings if finding.ignored_as] == ["target_starts"]
-    async with asyncio.timeout(3000):
-        await advance_until_hop_starts(slow)
-    assert len(slow.world.snapshots) == 1
-
-
-@pytest.mark.slow
-async def test_hosts_keep_their_packages_during_the_snapshot_until_an_abort(slow: SimulationLab) -> None:
-    await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True))
-    await slow.advance_jobs()
-    assert (get_slow_driver(slow).calls, len(slow.world.snapshots)) == (["download", "rehearses"], 1)
-    await slow.service.upgrade_paths.abort(slow.cluster)
-    assert get_slow_driver(slow).calls[-1] == "tidy"
-
-
-@pytest.mark.slow
-async def test_check_rehearses_while_a_path_waits_and_no_hop_starts_meanwhile(slow: SimulationLab) -> None:
-    request = UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True)
-    await slow.service.upgrades.start(request)
-    check = asyncio.create_task(slow.service.check(replace(request, rehearse=True)))
-    await slow.clock.sleep(1)
-    async with slow.run_background_worker():
-        report = await check
-        assert get_slow_driver(slow).calls == ["download", "rehearses", "tidy"]
-    assert not report.blocking
+async def test_hosts_rehearse_once_and_keep_their_packages_during_the_snapshot(slow: SimulationLab) -> None:
+    slow.world.create_index(IndexSpec("large", 2, 1, 5000 * MIB))
+    task = (await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id))).task
+    async with slow.run_tasks_in_background() as running:
+        await slow.wait_until_blocked(task, WaitKind.SNAPSHOT)
+        assert get_slow_driver(slow).calls == ["download", "rehearses"]
+        await slow.service.abort(task.id)
+        await running
+    assert get_slow_driver(slow).calls == ["download", "rehearses", "tidy"]
 
 
 @pytest.mark.slow

@@ -68,14 +68,14 @@ def count_snapshots(books) -> int:
     ("words", "typed", "expected"),
     [
         (REINDEX, "\n", (2, 0)),
-        (REINDEX, "y\n\n", (0, 1)),
-        (REINDEX, "y\nn\n", (0, 0)),
-        ((*REINDEX, "--yes"), "", (0, 0)),
+        (REINDEX, "y\n", (0, 1)),
+        ((*REINDEX, "--yes"), "", (0, 1)),
+        ((*REINDEX, "--yes", "--no-snapshot"), "", (0, 0)),
         (UPGRADE, "\n", (3, 0)),
-        (UPGRADE, "y\n\n", (0, 1)),
+        (UPGRADE, "y\n", (0, 2)),
     ],
 )
-def test_snapshot_is_offered_only_after_a_yes(books, answer, words, typed: str, expected: tuple) -> None:
+def test_snapshot_is_taken_only_after_a_yes(books, answer, words, typed: str, expected: tuple) -> None:
     """`expected`: the exit code and the number of snapshots."""
     assert (answer(words, typed)[0], count_snapshots(books)) == expected
 
@@ -89,9 +89,9 @@ def test_no_snapshot_is_offered_if_all_indices_are_in_one(books, answer) -> None
 
 @pytest.mark.slow
 def test_confirmation_and_result_give_the_new_names(answer, wording) -> None:
-    _, out, err = answer(REINDEX, "y\nn\n")
+    _, out, err = answer(REINDEX, "y\n")
     assert "rebuilt-2-index-1" in out
-    assert [err.partition("[Y/n]")[0], err[err.index("Rebuilt 5") :]] == wording(name="reindex")
+    assert [err.partition("[y/N]")[0], err[err.index("Rebuilt 5") :]] == wording(name="reindex")
 
 
 @pytest.mark.slow

@@ -99,7 +99,7 @@ def test_rollback_fails_if_repository_is_not_rotated(shop: Call, monkeypatch: py
 
 def test_snapshot_from_before_upgrade_is_listed_and_restored_after_rollback(shop: Call) -> None:
     assert shop("snapshot", "create", "shop", "--name", "before")[0] == 0
-    assert shop(*UPGRADE)[0] == 0
+    assert shop(*UPGRADE, "--no-snapshot")[0] == 0
     assert shop("snapshot", "create", "shop", "--name", "discarded")[0] == 0
     assert shop("task", "rollback", "shop", "--yes")[0] == 0
     (listed,) = shop("snapshot", "list", "shop", "--json")[1]["snapshots"]

@@ -83,7 +83,8 @@ def test_exit_code_is_nonzero_only_if_repository_verification_fails(books, fast_
     _change_simulation(fast_home, may_verify=True)
     assert books("snapshot", "create", "books", "--name", "second")[0] == 3
     assert "failed verification" in books("snapshot", "list", "books")[1]
-    code, report, _ = books("check", "books", "--to", "opensearch:3.4.0", "--json")
+    assert books("check", "books", "--to", "opensearch:3.4.0")[0] == 3
+    code, report, _ = books("check", "books", "--to", "opensearch:3.4.0", "--no-snapshot", "--json")
     assert (code, report["snapshots"]["failed_repositories"]) == (0, ["shardlift"])
 
 
@@ -96,11 +97,16 @@ def test_snapshot_of_mixed_cluster_is_marked(books) -> None:
     assert books("snapshot", "create", "books", "--name", "before")[0] == 0
     assert "needs" not in books("snapshot", "list", "books")[1]
     assert books("fault", "add", "books", "step", "--order", "1", "--node", "3")[0] == 0
-    assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch")[0] == 1
+    assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--no-snapshot", "--watch")[0] == 1
     code, out, _ = books("snapshot", "create", "books", "--name", "mixed")
     assert (code, "needs version 3.4.0" in out) == (0, True)
     assert books("snapshot", "list", "books")[1].count("needs 3.4.0") == 1
     listed = books("snapshot", "list", "books", "--json")[1]["snapshots"]
     assert [(entry["version"], entry["required_version"]) for entry in listed] == [("2.19.4", "3.4.0"), ("2.19.4", "")]
     coverage = books("check", "books", "--to", "opensearch:3.4.0", "--json")[1]["snapshots"]
-    assert (coverage["old_version"], coverage["oldest_at"]) == ("2.19.4", listed[1]["ended_at"])
+    assert (coverage["old_version"], coverage["oldest_at"]) == ("2.19.4", listed[1]["started_at"])
+
+
+def test_simulated_cluster_accepts_an_exclusion(books) -> None:
+    snapshot = books("snapshot", "create", "books", "--indices", "*,-index-2", "--json")[1]
+    assert snapshot["indices"] == ["index-1", "index-3", "index-4", "index-5"]

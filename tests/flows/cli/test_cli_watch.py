@@ -108,6 +108,15 @@ def test_ctrl_c_does_not_wait_for_canary_approval(fast_home: Path, shardlift: Ca
     assert fetch_latest_task(shardlift)["waits"]["kind"] == "approval"
 
 
+def test_ctrl_c_during_the_snapshot_reports_that_no_node_was_changed(fast_home: Path, shardlift: Call, wording) -> None:
+    create_cluster(shardlift, "--data", "10GiB", "--speed", "1")
+    with start_cli_process("upgrade", "books", *TO, "--watch") as command:
+        command.wait_for_message("waiting for its snapshot")
+        command.send_signal(signal.SIGINT)
+        assert command.wait(60) == 130
+        assert command.errors.read_text().splitlines()[-1] == wording
+
+
 def wait_for_lease_owner(state_dir: Path) -> str:
     """Wait until a process holds the cluster lease, and return its type: `cli` or `serve`."""
     end_s = time.monotonic() + 60
@@ -125,7 +134,7 @@ def test_server_takes_over_task_only_after_command_exits(
 ) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     create_cluster(shardlift, "--data", "10TiB", "--strategy", "drain")
-    with start_cli_process("upgrade", "books", *TO, "--watch") as command:
+    with start_cli_process("upgrade", "books", *TO, "--no-snapshot", "--watch") as command:
         command.wait_for_message(": evacuating ")
         with start_server() as server:
             server.wait_for_message("serving")
@@ -164,7 +173,7 @@ def test_failed_upgrade_suggests_retry_until_aborted(books: Call, monkeypatch: p
     """An aborted task cannot be retried."""
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     assert books("fault", "add", "books", "step", "--order", "10", "--message", "it did not start")[0] == 0
-    code, _, err = books("upgrade", "books", *TO, "--watch")
+    code, _, err = books("upgrade", "books", *TO, "--no-snapshot", "--watch")
     assert code == 1
     assert next(line for line in parse_log_lines(err) if "it did not start" in line) == wording
     (warning,) = (line for line in err.splitlines() if "warning" in line)
@@ -198,13 +207,13 @@ def test_abort_of_failed_task_cleans_up_without_server(
 def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     with run_in_terminal(
-        ["upgrade", "books", *TO, "--canary", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
+        ["upgrade", "books", *TO, "--canary", "--no-snapshot", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
     ) as session:
         session.send_keys("y\ny")
         assert "\n  shardlift task approve books\n" in session.wait_for_screen("press y")
         assert (fetch_latest_task(books)["approved"], session.is_in_cooked_mode) == (False, False)
         session.send_keys("y")
-        assert "There is no usable snapshot, and approval cannot be undone" in session.wait_for_screen("Press y again")
+        assert "current indices, and approval cannot be undone" in session.wait_for_screen("Press y again")
         assert fetch_latest_task(books)["approved"] is False
         session.send_keys("y")
         assert (session.wait_for_exit(), session.is_in_cooked_mode) == (0, True)
@@ -216,7 +225,7 @@ def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pyt
 def test_keypress_takes_snapshot(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
     with run_in_terminal(
-        ["upgrade", "books", *TO, "--canary", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
+        ["upgrade", "books", *TO, "--canary", "--no-snapshot", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
     ) as session:
         session.wait_for_screen("Press s to")
         session.send_keys("s")
@@ -228,7 +237,7 @@ def test_keypress_takes_snapshot(books: Call, fast_home: Path, monkeypatch: pyte
 
 
 def test_snapshot_while_other_command_runs_canary_and_after_it_is_killed(books: Call) -> None:
-    with start_cli_process("upgrade", "books", *TO, "--canary", "--yes", "--watch") as watcher:
+    with start_cli_process("upgrade", "books", *TO, "--canary", "--no-snapshot", "--yes", "--watch") as watcher:
         watcher.wait_for_message("shardlift snapshot create books")
         code, attended, _ = books("snapshot", "create", "books", "--name", "attended", "--json")
         assert (code, attended["state"], attended["required_version"]) == (0, "SUCCESS", "")

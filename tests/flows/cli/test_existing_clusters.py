@@ -298,7 +298,7 @@ def test_node_names_can_contain_spaces_and_unicode(check) -> None:
 
 
 @pytest.mark.slow
-def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:
+def test_check_of_1000_nodes_needs_at_most_13_requests_and_2_for_its_repository(shardlift) -> None:
     cluster = RestCluster([RestNode(f"data-{at}", zone=f"z{at % 3}") for at in range(1000)], indices=10_000, replicas=3)
     # Generate these responses in advance, because the fake is slow on a busy machine.
     for call in (calls.ROUTING, calls.build_metadata_call(templates=True), calls.STATS_WITH_SIZES):
@@ -313,5 +313,7 @@ def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:
     ]
     # On a busy machine, the cluster UUID is requested again from a node that failed to respond.
     others = [path for path, _ in cluster.requests if not path.endswith("filter_path=cluster_uuid")]
-    assert len(others) <= 13, "\n".join(others)
+    for_repository = [path for path in others if path.startswith(("/_snapshot/shardlift", "/_recovery"))]
+    assert len(for_repository) == 2
+    assert len(others) - len(for_repository) <= 13, "\n".join(others)
     assert sum(size for _, size in cluster.requests) < 15e6

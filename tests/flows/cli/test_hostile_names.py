@@ -109,7 +109,7 @@ def test_names_are_escaped_in_terminal_report_and_runbook(
 ) -> None:
     report = host.directory / "report.html"
     code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--backup-check", "--report", str(report))
-    assert (code, "DELETE %252a" in out, "Register a working repository" in out) == (3, True, True), err
+    assert (code, "DELETE %252a" in out, "PUT _snapshot/shardlift/" in out) == (3, True, True), err
     assert "shardlift snapshot create" not in out, "the engine's cluster name is not a registered name"
     assert_output_is_safe(out + err, host)
     assert "DELETE %252a" in report.read_text()

@@ -69,7 +69,7 @@ def test_timeout_restarts_stopped_node_and_prints_task(slow) -> None:
     assert list_versions(slow) == ["2.19.4", "2.19.4", "3.4.0"]
 
 
-@pytest.mark.parametrize("options", [(), ("--downtime", "--snapshot")])
+@pytest.mark.parametrize("options", [(), ("--downtime", "--via", "3.3.2", "--yes")])
 def test_all_views_report_interrupted_task_after_sigkill(slow, tmp_path: Path, options, wording) -> None:
     with start_cli_process(*UPGRADE, *options) as command:
         command.wait_for_message(": stopped")

@@ -22,20 +22,21 @@ def read_output(books, *words: str, code: int = 0, submit_only: bool = False) ->
 
 
 def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(books) -> None:
-    before = read_output(books, *UPGRADE, "--snapshot", "--canary", "--watch", "--until", "approval")
-    (name,) = re.findall(r"Snapshot: (before-\w+) is complete", before)
+    before = read_output(books, *UPGRADE, "--canary", "--watch", "--until", "approval")
+    (name,) = re.findall(r"Snapshot: (before-[\d-]+) is complete", before)
     assert before.count("Check: the cluster is ready") == 1
     assert f"The last usable snapshot, {name}, is " in before
     end = read_output(books, "task", "approve", "books", "--watch")
     later = read_output(books, "task", "show", "books")
     for text in (end, later):
-        assert f"The way back: Restore the snapshot {name} into a new cluster that runs 2.19.4" in text
+        assert f"Restore the snapshot {name} from repository shardlift into a new cluster that runs 2.19.4" in text
     assert not _INTERNALS.findall(before + end + later)
 
 
-def test_task_commands_are_enough_while_an_upgrade_is_pending(books) -> None:
+def test_task_commands_are_enough_while_an_upgrade_is_pending(books, fast_home: Path) -> None:
+    backdate_indices_on_disk(fast_home)
     outputs = [
-        read_output(books, *UPGRADE, "--snapshot", submit_only=True),
+        read_output(books, *UPGRADE, "--reindex", "--yes", submit_only=True),
         read_output(books, "task", "show", "books", code=4),
     ]
     outputs += [read_output(books, "status", "books"), read_output(books, *UPGRADE, code=5)]
@@ -47,7 +48,7 @@ def test_task_commands_are_enough_while_an_upgrade_is_pending(books) -> None:
 
     assert books("fault", "clear", "books", "--all")[0] == 0
     outputs += [
-        read_output(books, *UPGRADE, "--snapshot", submit_only=True),
+        read_output(books, *UPGRADE, "--reindex", "--yes", submit_only=True),
         read_output(books, "task", "retry", "books", "--watch"),
     ]
     assert books("route", "show", "books", "--json")[1]["status"] == "SUCCESS"
@@ -67,13 +68,15 @@ def test_printed_command_rebuilds_old_indices_after_a_confirmation(books, fast_h
     (command,) = {line for finding in check["findings"] for line in finding["commands"] if "--reindex" in line}
     assert command in read_output(books, *UPGRADE, code=3)
 
-    for options in ((), ("--snapshot",)):
+    for options in ((), ("--no-snapshot",)):
         refusal = read_output(books, *command.split()[1:], *options, code=3)
         assert ("5 old indices: index-" in refusal, "--yes" in refusal) == (True, True)
     assert books("task", "list", "books", "--json")[1]["tasks"] == []
-    done = read_output(books, *command.split()[1:], "--snapshot", "--yes")
+    done = read_output(books, *command.split()[1:], "--yes")
     assert done.index("Snapshot: before-") < done.index("Rebuild: finished for index-") < done.index("was upgraded")
-    assert re.search(r"Restore the snapshot before-\w+-2 ", " ".join(done.split()))
+    before_rebuild, before_upgrade = re.findall(r"Snapshot: (before-[\d-]+) is complete", done)
+    assert f"Restore the snapshot {before_upgrade} " in done
+    assert f"before their rebuild, restore the snapshot {before_rebuild} " in done
     assert not _INTERNALS.findall(done)
 
 
@@ -93,18 +96,18 @@ def test_reindex_without_old_indices_starts_a_plain_task(books) -> None:
 def test_terminal_holds_if_there_is_no_snapshot(books, fast_home: Path, others, key: str, code: int) -> None:
     for name in others:
         assert books("cluster", "create", name, "--image", "2.19.4", "--driver", "sim", "--speed", "5000")[0] == 0
-    with run_in_terminal([*UPGRADE, *others, "--watch"], fast_home, columns=80, rows=100) as terminal:
-        assert "no usable snapshot" in terminal.wait_for_screen("starts in 5[0-8] s")
+    with run_in_terminal([*UPGRADE, *others, "--no-snapshot", "--watch"], fast_home, columns=80, rows=100) as terminal:
+        assert "No usable snapshot" in terminal.wait_for_screen("starts in 5[0-8] s")
         assert books("task", "list", "books", "--json")[1]["tasks"] == []
         terminal.send_keys(key)
         assert terminal.wait_for_exit() == code
-        assert terminal.screen.count("books: There is no usable snapshot") == 1
+        assert terminal.screen.count("books: No usable snapshot") == 1
     assert len(books("task", "list", "books", "--json")[1]["tasks"]) == (code == 0)
 
 
 @pytest.mark.usefixtures("books")
 def test_warning_for_information_is_shown_once_and_does_not_hold(fast_home: Path) -> None:
-    with run_in_terminal([*UPGRADE, "--snapshot", "--downtime", "--watch"], fast_home, rows=100) as terminal:
+    with run_in_terminal([*UPGRADE, "--downtime", "--watch"], fast_home, rows=100) as terminal:
         assert terminal.wait_for_exit() == 0
         assert (terminal.screen.count("downtime_needed"), b"starts in" in terminal.received) == (1, False)
         assert terminal.screen.index("For information") < terminal.screen.index("Snapshot: ")
@@ -126,19 +129,19 @@ def test_hint_knows_that_another_command_runs_the_task(books) -> None:
     assert ("another command is running the task" in resumed, "runs the task itself" in resumed) == (True, False)
 
 
-def test_snapshot_does_not_change_the_preview_of_a_path(books) -> None:
+def test_waiver_does_not_change_the_preview_of_a_path(books) -> None:
     assert books("cluster", "create", "legacy", "--image", "1.3.20", "--driver", "sim", "--speed", "5000")[0] == 0
-    plain, with_snapshot = (
+    plain, waived = (
         read_output(books, "upgrade", "legacy", "--to", "3.4.0", "--reindex", *options, code=3)
-        for options in ((), ("--snapshot",))
+        for options in ((), ("--no-snapshot",))
     )
-    for text in (plain, with_snapshot):
+    for text in (plain, waived):
         assert all(part in text for part in ("Upgrade path: 2 hops", "Plan of hop 1", "Breaking changes"))
-    assert "--snapshot --reindex --yes" in with_snapshot
+    assert "--no-snapshot --reindex --yes" in waived
 
 
 def test_result_of_an_upgrade_with_a_snapshot_names_who_started_it(books) -> None:
-    assert books(*UPGRADE, "--snapshot", "--watch")[0] == 0
+    assert books(*UPGRADE, "--watch")[0] == 0
     detail = books("task", "show", "books", "--json")[1]["summary"]["detail"]
     assert ("started the upgrade" in detail, detail.startswith("Shardlift")) == (True, False)
 
@@ -158,7 +161,7 @@ def test_commands_for_a_waiting_path_lead_to_the_one_that_runs_it(books) -> None
 
 @pytest.mark.usefixtures("books")
 def test_ctrl_c_in_the_hold_says_that_nothing_was_changed(fast_home: Path) -> None:
-    with run_in_terminal([*UPGRADE, "--watch"], fast_home, rows=100) as terminal:
+    with run_in_terminal([*UPGRADE, "--no-snapshot", "--watch"], fast_home, rows=100) as terminal:
         terminal.wait_for_screen("starts in 5[0-8] s")
         terminal.send_keys("\x03")
         assert terminal.wait_for_exit() == 130
@@ -167,7 +170,7 @@ def test_ctrl_c_in_the_hold_says_that_nothing_was_changed(fast_home: Path) -> No
 
 @pytest.mark.usefixtures("books")
 def test_countdown_starts_over_after_ctrl_z(fast_home: Path) -> None:
-    with run_in_terminal([*UPGRADE, "--watch"], fast_home, rows=100) as terminal:
+    with run_in_terminal([*UPGRADE, "--no-snapshot", "--watch"], fast_home, rows=100) as terminal:
         terminal.wait_for_screen("starts in 5[0-7] s")
         terminal.received = b""
         terminal.send_keys("\x1a")  # the kernel does not stop a process that has no shell, so it resumes immediately
@@ -178,6 +181,6 @@ def test_countdown_starts_over_after_ctrl_z(fast_home: Path) -> None:
 
 @pytest.mark.usefixtures("books")
 def test_warning_about_the_script_precedes_the_hold(fast_home: Path) -> None:
-    words = [*UPGRADE, "--snapshot", "--canary", "--host-command", "/bin/true", "--watch"]
+    words = [*UPGRADE, "--canary", "--host-command", "/bin/true", "--watch"]
     with run_in_terminal(words, fast_home, columns=200, rows=100) as terminal:
         assert "your script must implement the fetch and reject actions" in terminal.wait_for_screen("starts in")

@@ -57,7 +57,7 @@ def test_command_ends_at_first_manual_step(shop) -> None:
 
 @pytest.mark.parametrize("words", [("task", "abort"), ("task", "reject"), ("route", "abort")])
 def test_command_reverts_canary(shop, words: tuple[str, str]) -> None:
-    assert shop("upgrade", "shop", *TO, "--canary", "--snapshot")[0] == 0
+    assert shop("upgrade", "shop", *TO, "--canary", "--via", "3.3.2", "--yes")[0] == 0
     assert shop(*words, "shop")[0] == 0
     assert list_tasks(shop) == [("REJECTING", "SUCCESS"), ("UPGRADING", "FAILED")]
 

@@ -31,9 +31,9 @@ VIRTUAL_TIME = True
 slow = pytest.mark.slow
 
 
-async def hold_canary(lab: SimulationLab) -> Task:
+async def hold_canary(lab: SimulationLab, **options) -> Task:
     """Abort an upgrade at its canary while another node is down, start that node again, and return the ended task."""
-    upgrade = await start_canary_upgrade(lab)
+    upgrade = await start_canary_upgrade(lab, **options)
     lab.world.kill_node(upgrade.total[1])
     await lab.clock.sleep(10)
     await lab.service.abort(upgrade.id)
@@ -188,7 +188,7 @@ async def test_repeated_abort_does_not_abort_rejection(views: ClusterViews, path
 @slow
 @pytest.mark.lab(nodes=3)
 async def test_status_asks_for_decision_on_held_canary(views: ClusterViews, wording) -> None:
-    ended = await hold_canary(views.lab)
+    ended = await hold_canary(views.lab, snapshot=False)
     summary = (await views.fetch_status())["summary"]
     assert (summary["state"], [action["kind"] for action in summary["actions"]]) == (
         "needs_operator",

@@ -71,7 +71,5 @@ async def test_full_restart_waits_for_a_snapshot_that_started_while_no_host_resp
     task = await submit_full_restart_upgrade(lab)
     block_stops(lab, lambda _name: True, lab.world.start_snapshot)
     async with lab.run_tasks_in_background():
-        await lab.wait_until_blocked(
-            task, WaitKind.OTHER, step=SubStep.NODE_SHUTDOWN, where=lambda wait: "snapshot" in wait.reason
-        )
+        await lab.wait_until_blocked(task, WaitKind.SNAPSHOT, step=SubStep.NODE_SHUTDOWN)
         assert lab.list_affected_nodes("stop") == []

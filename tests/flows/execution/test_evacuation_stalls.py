@@ -193,7 +193,7 @@ async def test_moves_of_new_indices_do_not_hide_stalled_copy(lab: SimulationLab)
 @pytest.mark.parametrize("direction", ["to the node", "off the node"])
 @pytest.mark.lab(nodes=4, replicas=0, drain_timeout_s=600)
 async def test_evacuation_ends_while_policy_keeps_moving_replicated_indices(lab: SimulationLab, direction: str) -> None:
-    task = await lab.submit_upgrade(Strategy.AUTO)
+    task = await lab.submit_upgrade(Strategy.AUTO, snapshot=False)
     node, second, third, _ = task.total
     source, target = (second, node) if direction == "to the node" else (node, second)
 

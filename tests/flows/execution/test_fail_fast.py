@@ -97,7 +97,7 @@ async def test_externally_removed_allocation_exclusion_is_restored(lab: Simulati
 
 @pytest.mark.slow
 async def test_safety_check_waits_for_running_snapshot(lab: SimulationLab) -> None:
-    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, snapshot=False)
     first = task.total[0]
     lab.world.start_snapshot()
     lab.world.schedule_callback(40, lambda: lab.world.end_snapshot() or "the snapshot has ended")
@@ -107,10 +107,10 @@ async def test_safety_check_waits_for_running_snapshot(lab: SimulationLab) -> No
 
 @pytest.mark.slow
 @pytest.mark.lab(safety_timeout_s=20)
-async def test_task_fails_if_snapshot_takes_too_long(lab: SimulationLab) -> None:
+async def test_task_fails_if_snapshot_makes_no_progress(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     await lab.run_tasks(trigger_once(StepEvent("begun", task.total[0], 1), lab.world.start_snapshot))
-    assert "no_running_snapshot" in await assert_failed_at_step(lab, task, 1)
+    assert "no progress" in await assert_failed_at_step(lab, task, 1)
 
 
 @pytest.mark.slow

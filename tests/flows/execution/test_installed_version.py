@@ -186,7 +186,7 @@ async def test_upgrade_is_rejected_if_running_version_is_not_restorable(
 ) -> None:
     hosts.cannot_restore = RESTORE_PROBLEM
     with pytest.raises(RefusedError) as refused:
-        await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
+        await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME, snapshot=False)
     assert [(finding.rule, RESTORE_PROBLEM[0] in finding.evidence) for finding in refused.value.findings] == [
         ("way_back_exists", True)
     ]

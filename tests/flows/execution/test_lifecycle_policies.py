@@ -249,7 +249,7 @@ async def test_end_of_task_lists_only_the_policies_that_failed_during_it(lab: Si
     for name in ("index-0", "index-1"):
         manage(lab, name)
     lifecycle.fail_step(lab.world, "index-0")
-    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, snapshot=False)
     lifecycle.fail_step(lab.world, "index-1")
     assert (await lab.finish_upgrade(task)).fail_message == wording
 

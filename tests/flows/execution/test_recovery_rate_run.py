@@ -190,7 +190,7 @@ async def test_recovery_limit_is_lowered_when_load_increases(
 ) -> None:
     async with open_large_lab(fast_home, copy_mib=8192) as lab:
         seen = record_limit_changes(lab)
-        task = await lab.submit_upgrade()
+        task = await lab.submit_upgrade(snapshot=False)
         async with lab.run_tasks_in_background():
             await lab.clock.sleep(35)
             make_load_setter(lab, load)()
@@ -202,7 +202,7 @@ async def test_recovery_limit_is_lowered_when_load_increases(
 
 async def test_breached_gate_restores_recovery_limit(lab: SimulationLab) -> None:
     seen = record_limit_changes(lab)
-    task = await lab.submit_upgrade()
+    task = await lab.submit_upgrade(snapshot=False)
     async with lab.run_tasks_in_background():
         await lab.clock.sleep(35)
         await lab.service.set_policy(task.id, PolicyChange(gates={"heap_percent": 30}))
@@ -217,7 +217,7 @@ async def test_recovery_limit_set_by_another_client_is_kept(lab: SimulationLab) 
     `tests/unit/execution/test_undo_log.py` covers other values.
     """
     seen = record_limit_changes(lab)
-    task = await lab.submit_upgrade()
+    task = await lab.submit_upgrade(snapshot=False)
     second = task.total[1]
     async with run_in_background(lab, make_delayed_action(lab, 35, make_limit_setter(lab, "160mb"))):
         now = await lab.crash_at_event("journaled", second, 0)
@@ -291,7 +291,7 @@ async def test_evacuation_continues_if_limit_change_is_denied(lab: SimulationLab
 async def test_externally_set_recovery_limit_survives_failure_and_retry(fast_home: Path) -> None:
     async with open_large_lab(fast_home, drain_timeout_s=40) as lab:
         seen = record_limit_changes(lab)
-        task = await lab.submit_upgrade()
+        task = await lab.submit_upgrade(snapshot=False)
         async with run_in_background(lab, make_delayed_action(lab, 26, make_limit_setter(lab, "1mb"))):
             assert (await lab.run_tasks()).status is TaskStatus.FAILED
         assert seen == ["83886080b", "167772160b"]

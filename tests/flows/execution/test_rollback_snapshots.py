@@ -9,7 +9,7 @@ from sqlalchemy import update
 
 from shardlift.engine.protocol import ProbeError
 from shardlift.errors import EngineError, RefusedError
-from shardlift.model import Policy, SnapshotSettings, Task
+from shardlift.model import Policy, SnapshotSettings, Strategy, Task
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.server.app import create_app
 from shardlift.simulator import snapshots
@@ -21,7 +21,7 @@ from shardlift.summary.facts import describe_last_snapshot
 from tests.support.api.api_client import ApiClient
 from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab
-from tests.support.tasks.full_restarts import DOWNTIME, submit_full_restart_upgrade
+from tests.support.tasks.full_restarts import DOWNTIME
 
 VIRTUAL_TIME = True
 pytestmark = [pytest.mark.slow, pytest.mark.databases]
@@ -46,7 +46,7 @@ async def take_external_snapshot(lab: SimulationLab, name: str) -> None:
 
 
 async def submit_rollback(lab: SimulationLab, *abandoned: str) -> Task:
-    upgrade = await submit_full_restart_upgrade(lab)
+    upgrade = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME, snapshot=False)
     await lab.run_tasks()
     for name in abandoned:
         await take_external_snapshot(lab, name)
@@ -151,13 +151,8 @@ async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
     await prune_history(lab.service.store.database, lab.clock.now())
 
     assert ROTATE in (await fetch_blocking_findings(lab))["indices_backed_up"]
-    assert (
-        ROTATE
-        in (await fetch_blocking_findings(lab, Policy(downtime=True, by_hand=True), backup_check=False))[
-            "way_back_exists"
-        ]
-    )
-    assert ROTATE in (await lab.service.snapshots.find_snapshot_blocker(lab.cluster)).remedy
+    blocking = await fetch_blocking_findings(lab, Policy(downtime=True, by_hand=True), backup_check=False)
+    assert (ROTATE in blocking["way_back_exists"], ROTATE in blocking["snapshot_possible"]) == (True, True)
     state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
     assert describe_last_snapshot(
         (await state_loader.fetch_cluster_details(lab.service, state)).snapshot_coverage, lab.clock.now()
@@ -165,10 +160,7 @@ async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
 
     (rotation,) = await lab.service.snapshots.rotate(lab.cluster)
     await take_external_snapshot(lab, "scheduled")
-    assert (await fetch_blocking_findings(lab), await lab.service.snapshots.find_snapshot_blocker(lab.cluster)) == (
-        {},
-        None,
-    )
+    assert await fetch_blocking_findings(lab) == {}
     assert await lab.service.snapshots.rotate(lab.cluster) == ()
     assert list(snapshots.get_stored_snapshots(lab.world, rotation.archive)) == ["reused"]
 

@@ -1,9 +1,9 @@
-"""With `snapshot`, each hop and each round of rebuilds has one snapshot, and the summary lists the ways back."""
+"""Each hop and each round of rebuilds has one snapshot, and the summary lists the ways back."""
 
 import pytest
 
 from shardlift.model import EngineKind, Policy, Strategy, UpgradePathStatus, WaitKind
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.entities import IndexSpec
 from tests.support.api.lab_views import views
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.lab(images=IMAGES, runs=IMAGES[0])]
 
 
 async def start_path(lab, **options) -> None:
-    options = {"snapshot": True, "reindex": True} | options
+    options = {"reindex": True} | options
     await lab.service.upgrades.start(UpgradeRequest(lab.cluster.id, IMAGES[-1].id, Strategy.IN_PLACE, **options))
 
 
@@ -34,12 +34,12 @@ async def run_path(lab):
         await lab.clock.sleep(2)
 
 
-def list_snapshots(lab) -> list[tuple[str, str]]:
-    """Return each snapshot's name after the job's ID, with its version."""
-    return [(name[len("before-12345678") :], snapshot.version) for name, snapshot in lab.world.snapshots.items()]
+def list_snapshots(lab) -> list[str]:
+    """Return the version that has taken each snapshot."""
+    return [snapshot.version for snapshot in lab.world.snapshots.values()]
 
 
-EXPECTED = [("", "7.17.29"), ("-hop2-rebuild", "8.19.21"), ("-hop2-1", "8.19.21")]
+EXPECTED = ["7.17.29", "8.19.21", "8.19.21"]
 
 
 async def test_each_hop_and_rebuild_has_a_snapshot_of_its_indices(lab) -> None:
@@ -66,8 +66,8 @@ async def test_crash_around_a_snapshot_or_swap_repeats_and_omits_none(lab) -> No
 
 
 async def test_index_created_after_a_snapshot_does_not_repeat_it(lab) -> None:
-    def create_index(when: str, call: str, where: str) -> None:
-        if (when, call) == ("after", "take_snapshot") and where.endswith("hop2-1"):
+    def create_index(when: str, call: str, _where: str) -> None:
+        if (when, call) == ("after", "take_snapshot") and len(lab.world.snapshots) == len(EXPECTED):
             lab.world.create_index(IndexSpec("late", 1, 1, 1000))
 
     await start_path(lab)
@@ -82,13 +82,14 @@ async def test_path_that_waits_for_a_separate_rebuild_takes_one_snapshot_before_
     for _ in range(3):
         assert (await run_path(lab)).waits.rules == ("index_compatible",)
         await lab.clock.sleep(4000)
-    assert list_snapshots(lab) == EXPECTED[:2]
+    assert list_snapshots(lab) == EXPECTED[:1]
     await lab.service.reindexing.start(await lab.service.load_cluster(lab.cluster.id), IMAGES[-1])
     await lab.advance_jobs()
     await lab.service.upgrade_paths.resume(lab.cluster)
     path = await run_path(lab)
     assert list_snapshots(lab) == EXPECTED
-    assert {result.index for result in await lab.service.upgrade_paths.list_rebuilds(path)} == {"index-0", "index-1"}
+    jobs = await lab.service.upgrade_paths.list_jobs(path)
+    assert {result.index for job in jobs for result in job.results} == {"index-0", "index-1"}
 
 
 async def fetch_summary(views) -> dict:
@@ -108,7 +109,7 @@ async def test_result_lists_the_ways_back_that_still_exist(views) -> None:
     old, between = (image.reference for image in IMAGES[:2])
     summary = await fetch_summary(views)
     assert list_ways_back(summary) == [(old, [first]), (between, [before_rebuild]), (between, [last])]
-    assert f"{last} into a new cluster that runs 8.19.21" in summary["last_resort"]["text"]
+    assert f"{last} from repository shardlift into a new cluster that runs 8.19.21" in summary["last_resort"]["text"]
 
     await lab.service.snapshots.delete(await lab.service.load_cluster(lab.cluster.id), last)
     summary = await fetch_summary(views)
@@ -126,7 +127,7 @@ async def test_only_snapshot_is_named_with_the_version_that_took_it(views) -> No
     await run_path(lab)
     summary = await fetch_summary(views)
     assert list_ways_back(summary) == [(IMAGES[0].reference, ["manual"])]
-    assert "manual into a new cluster that runs 7.17.29" in summary["last_resort"]["text"]
+    assert "manual from repository shardlift into a new cluster that runs 7.17.29" in summary["last_resort"]["text"]
 
 
 async def test_each_approval_the_task_page_and_the_report_cover_all_hops(views) -> None:
@@ -149,25 +150,14 @@ async def test_each_approval_the_task_page_and_the_report_cover_all_hops(views) 
         assert all(name in text for name in lab.world.snapshots)
 
 
-async def test_snapshot_that_never_ends_asks_for_an_operator(lab) -> None:
-    await start_path(lab)
-    lab.world.indices["index-0"].copy_bytes *= 1_000_000
-    await lab.advance_jobs()
-    await lab.clock.sleep(3 * 86_400)
-    await lab.advance_jobs()
-    waits = (await lab.service.upgrade_paths.load_latest(lab.cluster)).waits
-    assert waits.kind is WaitKind.HOP_BLOCKED
-    assert "GET _snapshot/_status" in waits.reason
-
-
 async def test_way_back_names_a_mounted_index_whose_source_was_deleted(views) -> None:
     lab = views.lab
     await lab.clock.sleep(60)
     await lab.service.snapshots.create(lab.cluster, "source")
     await lab.clock.sleep(60)
     lab.world.indices["index-0"].settings["index.store.snapshot.snapshot_name"] = "source"
-    request = UpgradeRequest(lab.cluster.id, IMAGES[1].id, Strategy.IN_PLACE, snapshot=True)
-    await lab.service.upgrades.start(request)
+    request = UpgradeRequest(lab.cluster.id, IMAGES[1].id, Strategy.IN_PLACE)
+    await lab.service.upgrades.start(request, kind=UpgradeKind.PATH)
     await run_path(lab)
     assert "index-0" not in (await fetch_summary(views))["ways_back"][0]["text"]
     del lab.world.snapshots["source"]

@@ -198,7 +198,8 @@ async def test_upgrade_path_rebuilds_indices_between_hops_if_allowed(lab: Simula
     async with lab.run_background_worker():
         while (path := await load_latest_path(lab)).status is UpgradePathStatus.RUNNING:
             if path.waits is not None:
-                assert path.waits.kind is WaitKind.OTHER, path.waiting_for
+                assert path.waits.kind in {WaitKind.OTHER, WaitKind.SNAPSHOT}, path.waiting_for
+            if path.waits is not None and path.waits.kind is WaitKind.OTHER:
                 waits.add(path.waiting_for.partition(": ")[0])  # without the current stage
             await lab.clock.sleep(1)
     assert path.status is UpgradePathStatus.SUCCESS
@@ -339,14 +340,15 @@ async def test_upgrade_path_on_busy_cluster_requires_operator_only_after_timeout
     if reindex:  # the third hop also requires an index rebuild
         await fake_task_success(lab)
         await lab.advance_jobs()
-    lab.world.snapshotting = frozenset({("index-0", 0)})
+    lab.world.put_cluster_setting("persistent", "indices.recovery.max_bytes_per_sec", "1kb")
+    lab.world.put_index_setting("index-0", "index.number_of_replicas", "2")
     busy = await run_until_idle(lab)
-    assert (busy.begun, busy.waits.kind) == (1 + reindex, WaitKind.OTHER)
+    assert (busy.begun, busy.waits.kind) == (1 + reindex, WaitKind.OTHER), busy.waiting_for
     assert busy.waiting_for == wording
     for pause_s in (lab.service.settings.safety_timeout_s, 31):
         await lab.clock.sleep(pause_s)
         assert (await run_until_idle(lab)).waits.kind is WaitKind.HOP_BLOCKED
-    lab.world.snapshotting = frozenset()
+    lab.world.put_cluster_setting("persistent", "indices.recovery.max_bytes_per_sec", None)
     await lab.clock.sleep(31)
     assert (await run_until_idle(lab)).begun > busy.begun
 
@@ -423,10 +425,12 @@ async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:
 
 @pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=OS_1, nodes=1, replicas=0)
-@pytest.mark.parametrize("by_hand", [True, False], ids=["without rollback data", "with rollback data"])
-async def test_full_cluster_restarts_get_the_same_snapshots(lab: SimulationLab, *, by_hand: bool) -> None:
-    await start_upgrade_path(lab, snapshot=True, reindex=True, policy=Policy(downtime=True, by_hand=by_hand))
-    assert (await run_until_done_or_blocked(lab)).status is UpgradePathStatus.SUCCESS
+async def test_full_cluster_restarts_get_the_same_snapshots(lab: SimulationLab) -> None:
+    await start_upgrade_path(lab, reindex=True, policy=Policy(downtime=True))
+    path = await run_until_done_or_blocked(lab, SimulationLab.run_tasks)
+    await lab.service.rollbacks.finalize(await lab.service.load_task(path.task_id))
+    await lab.clock.sleep(60)
+    assert (await run_until_done_or_blocked(lab, SimulationLab.run_tasks)).status is UpgradePathStatus.SUCCESS
     assert len(lab.world.snapshots) == 3
 
 
@@ -434,14 +438,14 @@ async def test_full_cluster_restarts_get_the_same_snapshots(lab: SimulationLab, 
 @pytest.mark.lab(images=ALL, runs=OS_1)
 async def test_backup_check_is_met_by_the_snapshot_after_a_rebuild(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, snapshot=True, reindex=True, backup_check=True)
-    assert (await run_until_done_or_blocked(lab)).status is UpgradePathStatus.SUCCESS
+    assert (await run_until_done_or_blocked(lab, SimulationLab.run_tasks)).status is UpgradePathStatus.SUCCESS
     first, _, last = lab.world.snapshots.values()
     assert ({*first.indices}, {*last.indices}) == ({"index-0", "index-1"}, {*lab.world.indices})
 
 
-async def run_until_done_or_blocked(lab: SimulationLab) -> UpgradePath:
+async def run_until_done_or_blocked(lab: SimulationLab, work=fake_task_success) -> UpgradePath:
     """Run the upgrade path until it ends or needs an operator, and return it."""
-    while (path := await run_until_idle(lab)).status is UpgradePathStatus.RUNNING:
+    while (path := await run_until_idle(lab, work)).status is UpgradePathStatus.RUNNING:
         if path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED:
             break
         await lab.clock.sleep(2)

@@ -54,7 +54,7 @@ async def test_eta_is_accurate_for_small_and_large_shards(lab: SimulationLab, co
     """Most of the remaining time is spent on the final rebalancing, which moves two copies at a time."""
     for index in lab.world.indices.values():
         index.copy_bytes = int(copy_mib * MIB)
-    await lab.submit_upgrade()
+    await lab.submit_upgrade(snapshot=False)
     done = await lab.run_tasks()
     assert compute_eta_error(done, get_quarter_time(done)) <= 0.25
 
@@ -86,7 +86,7 @@ async def test_only_first_node_waits_for_retention_leases_after_bulk_load(lab: S
     hold = SubStep.ALLOCATION_HOLD
     lab.world.persistent["indices.recovery.max_bytes_per_sec"] = "2mb"
     lab.simulate_bulk_load("index-0")
-    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, snapshot=False)
     driving = asyncio.create_task(lab.run_tasks())
     await lab.clock.sleep(10)
     assert (await lab.reload_task(task)).steps[hold].progress["lease_wait_s"] == 31, (

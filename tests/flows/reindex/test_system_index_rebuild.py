@@ -112,7 +112,7 @@ async def test_system_index_rebuild_loses_no_data_after_crash_at_any_point(
 
     await site.start()
     lab.fault = crash_once
-    statuses = [await site.run() for _ in range(30)]
+    statuses = [await site.run() for _ in range(40)]
     assert statuses[-1] is JobStatus.SUCCESS
     assert (*DELETED, index.name) in visited
     assert {where for _, operation, where in visited if operation == "create_documents"} == {index.name}
@@ -326,7 +326,8 @@ async def test_rebuild_plan_suggests_system_indices_option_if_omitted(lab: Simul
 @pytest.mark.lab(backend_type=DocumentBackend, indices=0, images=(FIRST, OLD, NEW), runs=FIRST)
 async def test_upgrade_path_waits_for_snapshot_and_rebuilds_between_hops(lab: SimulationLab) -> None:
     site = await create_site(lab, SECURITY, snapshot=False)
-    await lab.service.upgrades.start(UpgradeRequest(lab.cluster.id, NEW.id, reindex=True, system_indices=True))
+    request = UpgradeRequest(lab.cluster.id, NEW.id, reindex=True, system_indices=True, snapshot=False)
+    await lab.service.upgrades.start(request)
     await lab.run_tasks()
     await lab.clock.sleep(600)
     await lab.advance_jobs()

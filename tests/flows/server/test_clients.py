@@ -319,7 +319,7 @@ def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningSe
         css.retry_cluster_upgrade_job(cluster.id, next(css.get_cluster_upgrade_status(cluster.id)).id, "abort")
     assert wait_for_latest_task().status in ("FAILED", "PARTIAL_FAILED")
     css.delete_snapshot(cluster.id, snapshot.id, ignore_missing=False)
-    assert list(css.snapshots(cluster.id)) == []
+    assert {left.name.partition("-")[0] for left in css.snapshots(cluster.id)} == {"before"}, "those of the upgrades"
 
     other = server.add_cluster()
     css.replace_cluster_node(other.id, other.nodes[0].id)  # without an agency or a body

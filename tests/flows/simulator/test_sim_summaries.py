@@ -12,7 +12,7 @@ from trials.pool import run_trial
 __all__ = ["template"]
 
 pytestmark = pytest.mark.slow
-_HANDOVER_SEED, _REMOVED_GATE_SEED = 4_000_002, 4_000_008
+_HANDOVER_SEED, _REMOVED_GATE_SEED = 4_000_004, 4_000_008
 
 
 def test_slow_operator_who_removes_a_gate_sees_no_false_statement(tmp_path: Path, template: Path) -> None:

@@ -14,8 +14,8 @@ from shardlift.model import (
     ObservedSnapshot,
     SnapshotSettings,
     SnapshotState,
-    StepStatus,
     Strategy,
+    SubStep,
     Task,
     WaitKind,
 )
@@ -46,8 +46,8 @@ with_and_without_runner = pytest.mark.parametrize("is_attended", [True, False], 
 
 @pytest.fixture
 async def task(lab: SimulationLab) -> Task:
-    """An upgrade whose canary waits, and that no process runs. A snapshot of its cluster takes about two minutes."""
-    upgrade = await start_canary_upgrade(lab)
+    """An upgrade without a snapshot, whose canary waits, and that no process runs. A snapshot takes two minutes."""
+    upgrade = await start_canary_upgrade(lab, snapshot=False)
     lab.world.create_index(IndexSpec("large", 2, 1, 5000 * MIB))
     await lab.clock.sleep(SNAPSHOT_S)
     return upgrade
@@ -132,7 +132,7 @@ async def test_snapshot_while_canary_of_restart_waits(lab: SimulationLab) -> Non
 
 
 async def test_snapshot_counts_although_failure_had_lifted_exclusion(lab: SimulationLab) -> None:
-    task = await lab.submit_upgrade(policy=CANARY)
+    task = await lab.submit_upgrade(policy=CANARY, snapshot=False)
     lab.world.nodes[task.total[0]].starts = False
     await lab.run_tasks()
     lab.world.nodes[task.total[0]].starts = True
@@ -143,7 +143,7 @@ async def test_snapshot_counts_although_failure_had_lifted_exclusion(lab: Simula
 
 @pytest.mark.lab(images=(OLDEST, OLD, NEW), runs=OLDEST, indices=0)
 async def test_snapshot_during_second_hop_is_for_version_in_between(lab: SimulationLab) -> None:
-    request = UpgradeRequest(lab.cluster.id, NEW.reference, Strategy.IN_PLACE, policy=CANARY)
+    request = UpgradeRequest(lab.cluster.id, NEW.reference, Strategy.IN_PLACE, policy=CANARY, snapshot=False)
     first = (await lab.service.upgrades.start(request, kind=UpgradeKind.PATH)).task
     async with lab.run_background_worker():
         await lab.service.approve(first.id)
@@ -219,10 +219,10 @@ async def test_marked_snapshot_is_no_backup_although_it_reports_old_version(lab:
     elect(lab, task.total[0])
     assert (await fetch_ended_snapshot(lab)).version == "2.19.4"
     elect(lab, task.total[1])
-    assert "There is no usable snapshot" in (await summarize(lab)).detail
+    assert "No usable snapshot" in (await summarize(lab)).detail
     await lab.service.reject(task.id)
     await lab.run_tasks()
-    assert not (await lab.service.snapshots.find(lab.cluster, "last")).observed.can_restore_into(OLD.version)
+    assert not (await lab.service.snapshots.load(lab.cluster, "last")).observed.can_restore_into(OLD.version)
     report = await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id, backup_check=True))
     assert "indices_backed_up" in {finding.rule for finding in report.blocking}
 
@@ -388,6 +388,5 @@ async def test_approval_does_not_wait_for_snapshot_without_limit(lab: Simulation
     lab.world.indices["large"].copy_bytes *= 2
     await start_snapshot(lab)
     await lab.service.approve(task.id)
-    ended = await lab.run_tasks()
-    (failed,) = (row for row in ended.steps if row.status is StepStatus.FAILED)
-    assert "no_running_snapshot" in failed.desc
+    await lab.crash_at_event("journaled", task.total[0], SubStep.CLUSTER_REJOIN)
+    assert lab.world.snapshots["last"].state is SnapshotState.RUNNING

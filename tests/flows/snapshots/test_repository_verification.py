@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from shardlift.errors import RefusedError, UsageError
-from shardlift.model import Policy, Severity, SnapshotSettings
+from shardlift.model import Policy, Severity, SnapshotSettings, TaskStatus
 from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.model.restore import RestoreOptions
 from shardlift.restores.service import parse_rename_template
@@ -93,14 +93,18 @@ async def test_check_lists_unverified_snapshot_without_verifying(lab: Simulation
 @pytest.mark.parametrize(
     ("start", "rule"),
     [
-        (lambda lab: lab.submit_upgrade(backup_check=True), "indices_backed_up"),
+        (lambda lab: lab.submit_upgrade(backup_check=True, snapshot=False), "indices_backed_up"),
         (
-            lambda lab: lab.service.upgrade(make_upgrade_request(lab, policy=Policy(downtime=True, by_hand=True))),
+            lambda lab: lab.service.upgrade(
+                make_upgrade_request(lab, policy=Policy(downtime=True, by_hand=True), snapshot=False)
+            ),
             "way_back_exists",
         ),
-        (lambda lab: lab.service.upgrades.start(make_upgrade_request(lab, snapshot=True)), "snapshot_possible"),
+        (lambda lab: lab.service.upgrades.start(make_upgrade_request(lab)), "snapshot_possible"),
         (
-            lambda lab: lab.service.upgrades.start(make_upgrade_request(lab, backup_check=True), kind=UpgradeKind.PATH),
+            lambda lab: lab.service.upgrades.start(
+                make_upgrade_request(lab, backup_check=True, snapshot=False), kind=UpgradeKind.PATH
+            ),
             "indices_backed_up",
         ),
     ],
@@ -119,14 +123,15 @@ async def test_upgrade_verifies_repository_of_required_snapshot(lab: SimulationL
     assert await fetch_verification_statuses(lab) == {"manual": "passed"}
 
 
-async def test_queued_upgrade_waits_while_repository_fails_verification(lab: SimulationLab) -> None:
-    await lab.service.upgrades.start(make_upgrade_request(lab, snapshot=True))
+async def test_upgrade_stops_no_node_while_repository_fails_verification(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade()
     lab.world.repository_shared = False
-    await lab.advance_jobs()
-    assert (await fetch_verification_statuses(lab), (await lab.service.list_tasks(lab.cluster.id)).items) == ({}, ())
+    await lab.run_tasks()
+    assert (await lab.reload_task(task)).status is TaskStatus.FAILED
+    assert (await fetch_verification_statuses(lab), lab.get_versions()) == ({}, {"2.19.4"})
     lab.world.repository_shared = True
-    await lab.service.upgrade_paths.resume(lab.cluster)
-    await lab.advance_jobs()
+    await lab.service.retry(task.id)
+    await lab.run_tasks()
     assert list((await fetch_verification_statuses(lab)).values()) == ["passed"]
 
 

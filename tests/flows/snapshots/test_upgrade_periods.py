@@ -46,7 +46,7 @@ async def abort_task(lab: SimulationLab, task: Task) -> None:
 
 
 async def upgrade_one_node(lab: SimulationLab) -> None:
-    await abort_and_keep_canary(lab, await start_canary_upgrade(lab))
+    await abort_and_keep_canary(lab, await start_canary_upgrade(lab, snapshot=False))
     assert lab.get_versions() == {"2.19.4", "3.4.0"}
 
 
@@ -57,7 +57,8 @@ async def forget_periods(lab: SimulationLab) -> None:
 
 
 async def fetch_required_versions(lab: SimulationLab) -> dict[str, str]:
-    listed = await lab.service.snapshots.list(lab.cluster)
+    """Return the version that each snapshot needs, except for those that a task has taken itself."""
+    listed = [entry for entry in await lab.service.snapshots.list(lab.cluster) if not entry.description]
     return {snapshot.observed.name: snapshot.observed.required_version for snapshot in listed}
 
 
@@ -87,14 +88,14 @@ async def test_snapshot_of_mixed_cluster_is_a_backup_but_no_rollback(lab: Simula
     report = await check_upgrade(lab, backup_check=True)
     assert (report.snapshots.missing, report.snapshots.oldest_at) == (
         ("fresh",),
-        lab.world.snapshots["waiting"].ended_at,
+        lab.world.snapshots["waiting"].started_at,
     )
     (finding,) = [finding for finding in report.findings if finding.rule == "indices_backed_up"]
     assert finding.severity is Severity.WARN
     fact = describe_restore_option(report.snapshots, lab.clock.now())
     assert fact.warns
-    assert describe_restore_option(report.snapshots, lab.clock.now(), snapshot=True) == fact
-    warnings = list_snapshot_warnings({"lab-1": report}, snapshot=True)
+    assert describe_restore_option(report.snapshots, lab.clock.now(), repository="shardlift") == fact
+    warnings = list_snapshot_warnings({"lab-1": report})
     assert (str(finding), fact.answer, fact.why, warnings) == wording
 
 
@@ -180,7 +181,7 @@ async def test_web_page_marks_snapshot_of_mixed_cluster(lab: SimulationLab) -> N
 
 @pytest.mark.slow
 async def test_snapshots_stop_counting_if_another_client_lets_canary_take_shards(lab: SimulationLab) -> None:
-    task = await start_canary_upgrade(lab)
+    task = await start_canary_upgrade(lab, snapshot=False)
     lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)
     lab.world.create_index(IndexSpec("fresh", primaries=3))
     await take_external_snapshot(lab, "mixed")
@@ -200,7 +201,7 @@ async def test_node_start_times_replace_missing_records(lab: SimulationLab, word
     await forget_periods(lab)
     assert await fetch_required_versions(lab) == {"before": "", "mixed": "3.4.0"}
     coverage = (await check_upgrade(lab)).snapshots
-    assert coverage.oldest_at == lab.world.snapshots["before"].ended_at
+    assert coverage.oldest_at == lab.world.snapshots["before"].started_at
     fact = describe_restore_option(coverage, lab.clock.now())
     assert fact.warns
     state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
@@ -208,7 +209,7 @@ async def test_node_start_times_replace_missing_records(lab: SimulationLab, word
         (await state_loader.fetch_cluster_details(lab.service, state)).snapshot_coverage, lab.clock.now()
     )
     assert (fact.why, last.why) == wording
-    await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE))
+    await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE, snapshot=False))
     assert await fetch_required_versions(lab) == {"before": "", "mixed": "3.4.0"}
 
 

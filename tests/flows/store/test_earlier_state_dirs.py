@@ -248,9 +248,7 @@ async def test_group_upgrade_resumes_in_order_with_original_options(commit: str,
         assert (await JobStore(service.store.database).get(second.id)).request.batch_size == 2
         for path in (first, second):
             snapshots = await service.snapshots.list(await service.load_cluster(path.cluster_id))
-            assert [(snapshot.observed.name, snapshot.observed.state) for snapshot in snapshots] == [
-                (f"before-{path.id[:8]}", SnapshotState.SUCCESS)
-            ]
+            assert (snapshots[0].observed.version, snapshots[0].observed.state) == ("2.19.4", SnapshotState.SUCCESS)
 
 
 @WITH_PATHS
@@ -463,9 +461,9 @@ async def test_full_cluster_restart_that_has_not_run_completes(commit: str, fast
 @pytest.mark.parametrize("commit", WITH_COMMANDS)
 async def test_pending_upgrade_takes_its_snapshot_and_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "pending-snapshot"):
-        path = await _wait_for_path_success(service, "pending-snapshot", OS_3)
+        await _wait_for_path_success(service, "pending-snapshot", OS_3)
         snapshots = await service.snapshots.list(await service.load_cluster("pending-snapshot"))
-    assert [snapshot.observed.name for snapshot in snapshots] == [f"before-{path.id[:8]}"]
+    assert [(entry.observed.version, entry.observed.state) for entry in snapshots] == [("2.19.4", "SUCCESS")]
 
 
 @pytest.mark.parametrize("commit", WITH_COMMANDS)

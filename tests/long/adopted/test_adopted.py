@@ -131,7 +131,7 @@ async def test_adopted_cluster_is_upgraded_manually_and_by_playbook(
         url, ca = cluster.nodes[0].url, str(cluster.directory / "certs" / "ca.pem")
         login = configure_credentials(fast_home, cluster, monkeypatch, api_key=first.startswith("elasticsearch"))
         access = (*login, "--ca", ca)
-        run_cli_command(fast_home, "check", url, "--to", by_program, *access)
+        run_cli_command(fast_home, "check", url, "--to", by_program, "--no-snapshot", *access)
         run_cli_command(fast_home, "cluster", "adopt", "books", url, *access)
         before = cluster.request("GET", "/_cluster/settings").json()
         server = KillableServer(fast_home)
@@ -139,7 +139,9 @@ async def test_adopted_cluster_is_upgraded_manually_and_by_playbook(
             server.start()
             async with generate_traffic([node.url for node in cluster.nodes], Path(ca)):
                 task = json.loads(
-                    run_cli_command(fast_home, "upgrade", "books", "--to", by_hand, "--by-hand", "--json")
+                    run_cli_command(
+                        fast_home, "upgrade", "books", "--to", by_hand, "--by-hand", "--no-snapshot", "--json"
+                    )
                 )
                 engine = await asyncio.to_thread(unpack_engine_with_jdk, by_hand, cluster.directory)
                 part = by_hand == by_program
@@ -153,7 +155,7 @@ async def test_adopted_cluster_is_upgraded_manually_and_by_playbook(
                     f"{Path(sys.executable).parent}/ansible-playbook -i {write_inventory(cluster, engine)} {_PLAYBOOK}"
                 )
                 args = ("upgrade", "books", "--to", by_program, "--no-canary", "--host-command", program, "--json")
-                task = json.loads(run_cli_command(fast_home, *args))
+                task = json.loads(run_cli_command(fast_home, *args, "--no-snapshot"))
                 ended = await kill_server_during_playbook(fast_home, server, task["task_id"])
                 assert ended["status"] == "SUCCESS", ended["fail_message"]
             assert cluster.request("GET", "/_cluster/settings").json() == before

@@ -90,7 +90,7 @@ class AdoptedClusterSite:
 def prepare_cluster(books: BooksCluster) -> None:
     """Set up three zones, an index, a snapshot repository, and snapshot permissions for the account."""
     for host, zone in zip(HOSTS, "abc", strict=True):
-        books.rack.run(host, f"sudo tee -a {_SETTINGS}", f"node.attr.zone: {zone}\npath.repo: [{BACKUPS}]\n".encode())
+        books.rack.run(host, f"sudo tee -a {_SETTINGS}", f"node.attr.zone: {zone}\n".encode())
         books.rack.run(host, "sudo systemctl restart --no-block opensearch")
     for host in HOSTS:
         books.rack.run(host, "sudo systemctl start opensearch")  # blocks until the restart completes

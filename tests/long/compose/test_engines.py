@@ -123,7 +123,7 @@ def test_no_writes_are_lost_if_canary_is_rejected_or_server_crashes_mid_upgrade(
     ).raise_for_status()
     project.adopt()
     text = project.read()
-    assert describe_warnings(project, "check", NAME, "--to", NEW) == wording
+    assert describe_warnings(project, "check", NAME, "--to", NEW, "--no-snapshot") == wording
 
     with project.run_server(), write_continuously(project):
         canary = project.upgrade_canary(NEW, "--no-rehearse")

@@ -153,7 +153,7 @@ def test_dashboards_stays_stopped_until_upgrade_or_rejection_ends(project: Sampl
         project.run("task", "reject", NAME, "--watch")
         project.wait_for(project.is_idle)
         assert get_dashboards_state() == (FAKE_OLD, True)
-        project.run("upgrade", NAME, "--to", FAKE_NEW, "--no-rehearse", "--no-canary", "--watch")
+        project.run("upgrade", NAME, "--to", FAKE_NEW, "--no-rehearse", "--no-snapshot", "--no-canary", "--watch")
         project.wait_for(project.is_idle)
     assert get_dashboards_state() == (FAKE_NEW, True)
     project.assert_compose_up_is_noop()

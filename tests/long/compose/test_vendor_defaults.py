@@ -61,7 +61,7 @@ def test_elasticsearch_7_is_upgraded_to_8_with_shared_settings(project: SamplePr
     add_books(project)
     project.adopt()
 
-    assert_rehearsed(project.run("upgrade", NAME, "--to", EIGHT, "--no-canary", "--watch"))
+    assert_rehearsed(project.run("upgrade", NAME, "--to", EIGHT, "--no-snapshot", "--no-canary", "--watch"))
 
     assert_cluster_intact(project, EIGHT)
     nodes = project.request("GET", "/_nodes/settings?flat_settings").json()["nodes"].values()
@@ -76,7 +76,7 @@ def test_canary_rejection_removes_inherited_initial_master_nodes(project: Sample
     project.adopt()
 
     with project.run_server():
-        assert_rehearsed(project.run("upgrade", NAME, "--to", NINE))
+        assert_rehearsed(project.run("upgrade", NAME, "--to", NINE, "--no-snapshot"))
         task = project.wait_for_task(
             lambda current: has_ended(current) or (current["waits"] or {}).get("kind") == "approval"
         )

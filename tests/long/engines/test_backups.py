@@ -31,7 +31,7 @@ from tests.support.engine.secured import UPGRADE_ACCOUNT, run_secured_cluster
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
-_TARGETS = {"opensearch:2.19.4": "opensearch:3.4.0", "elasticsearch:8.19.21": "elasticsearch:9.2.4"}
+_TARGETS = {"opensearch:2.19.4": "opensearch:3.4.0", "elasticsearch:8.19.21": "elasticsearch:9.5.3"}
 _NO_REPLICAS = {"settings": {"number_of_replicas": 0}}
 _WAIT = "?wait_for_completion=true"
 
@@ -129,6 +129,7 @@ async def prod(real: LocalEngineCluster, fast_home: Path) -> AsyncIterator[Backu
             _TARGETS[f"{real.image.engine}:{real.image.version}"],
         )
         await cluster.register_repository("main")
+        await api.service.snapshots.store_repository_choice(adopted.cluster, "main")
         await cluster.create_index("orders")
         yield cluster
         await client.delete("/_data_stream/logs")
@@ -235,6 +236,7 @@ async def test_read_only_repository_does_not_count_as_backup(prod: BackupCluster
 async def test_backup_check_skips_only_the_broken_repository(prod: BackupCluster) -> None:
     """The master lists a broken repository's snapshots from memory until a failed write disables the repository."""
     await prod.register_repository("gone")
+    await prod.world.service.snapshots.store_repository_choice(prod.world.cluster, "gone")
     await prod.take_engine_snapshot("main", "first")
     await prod.create_index("late")
     await prod.take_engine_snapshot("gone", "lost")

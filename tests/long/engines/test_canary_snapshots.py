@@ -30,7 +30,7 @@ async def take_snapshot(managed: ManagedCluster, name: str) -> ObservedSnapshot:
     cluster = await managed.service.load_cluster(managed.cluster_id)
     await snapshots.create(cluster, name)
     ended = await managed.poll_until(
-        lambda: snapshots.find(cluster, name), lambda found: found.observed.state is not SnapshotState.RUNNING
+        lambda: snapshots.load(cluster, name), lambda found: found.observed.state is not SnapshotState.RUNNING
     )
     return ended.observed
 
@@ -72,8 +72,8 @@ async def test_old_version_restores_snapshot_from_wait_for_approval(old: str, ne
         assert (await service.load_task(task.rejection_id)).status is TaskStatus.SUCCESS
         assert {node.version for node in await real.engine.fetch_nodes()} == {real.image.version}
         cluster = await service.load_cluster(managed.cluster_id)
-        (listed,) = await service.snapshots.list(cluster)
-        assert listed.observed.can_restore_into(real.image.version)
+        listed = await service.snapshots.list(cluster)  # with the task's own
+        assert [entry.observed.can_restore_into(real.image.version) for entry in listed] == [True, True]
 
         await managed.request_engine("DELETE", "/books")
         await service.restores.start_restore(cluster, "waiting", indices="books", renaming=parse_rename_template(""))

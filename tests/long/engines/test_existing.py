@@ -37,7 +37,7 @@ def test_check_of_secured_cluster_works_with_minimal_role(
         assert created.json()["shards_acknowledged"] is True
         ca = ("--ca", str(cluster.directory / "certs" / "ca.pem"))
         page = fast_home / "report.html"
-        args = ("check", cluster.nodes[0].url, "--to", target, "--user", UPGRADE_ACCOUNT[0], *ca)
+        args = ("check", cluster.nodes[0].url, "--to", target, "--no-snapshot", "--user", UPGRADE_ACCOUNT[0], *ca)
         code, report, err = shardlift(*args, "--report", str(page), "--json")
         assert (code, _list_findings(report)) == (0, BASELINE_FINDINGS[reference]), err
         assert (report["cluster"], report["running"], report["nodes"]) == ("books", [reference], 3)

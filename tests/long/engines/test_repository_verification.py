@@ -13,7 +13,7 @@ from tests.support.engine.repositories import add_private_directory
 
 pytestmark = pytest.mark.timeout(1500)
 
-_TO = ("--to", "opensearch:3.4.0", "--backup-check")
+_TO = ("--to", "opensearch:3.4.0", "--backup-check", "--no-snapshot")
 _WAIT = "?wait_for_completion=true"
 
 
@@ -59,7 +59,7 @@ async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> No
         assert (await run("cluster", "adopt", "prod", cluster.nodes[0].url))[0] == 0
 
         unverified = await run("check", "prod", *_TO, "--json")
-        created = await run("snapshot", "create", "prod", "--name", "manual")
+        created = await run("snapshot", "create", "prod", "--name", "manual", "--repository", "main")
         checked = await run("check", "prod", *_TO, "--json")
         upgraded = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
         assert [result[0] for result in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]

@@ -70,7 +70,7 @@ async def test_sdk_snapshot_satisfies_upgrade_backup_check() -> None:
             await make_task_runner(service).finish_pending_work()
             done = await service.load_task(task.id)
             assert str(done.status) == "SUCCESS", done.fail_message
-            (snapshot,) = await service.snapshots.list(await service.load_cluster(environment.cluster.id))
+            own, snapshot = await service.snapshots.list(await service.load_cluster(environment.cluster.id))
             assert (snapshot.observed.name, snapshot.observed.state, snapshot.description) == (
                 "before-upgrade",
                 "SUCCESS",
@@ -79,7 +79,7 @@ async def test_sdk_snapshot_satisfies_upgrade_backup_check() -> None:
             assert [path for path in directory.rglob("*") if path.is_file()]
             request = DeleteSnapshotRequest(environment.cluster.id, snapshot.id)
             await asyncio.to_thread(css.delete_snapshot, request)
-            assert await service.snapshots.list(environment.cluster) == ()
+            assert [entry.id for entry in await service.snapshots.list(environment.cluster)] == [own.id]
         await engine.close()
         await service.delete_cluster(environment.cluster.id)
         assert not directory.parent.exists()

@@ -52,7 +52,7 @@ async def take_snapshots_during_aborted_upgrade(managed: ManagedCluster) -> None
     """Take `waiting` while the canary is empty, and `mixed` once the index `fresh` is on it. Then abort."""
     service = managed.service
     task = await service.upgrade(
-        UpgradeRequest(managed.cluster_id, TARGET, Strategy.IN_PLACE, policy=Policy(canary=True))
+        UpgradeRequest(managed.cluster_id, TARGET, Strategy.IN_PLACE, policy=Policy(canary=True), snapshot=False)
     )
     running = asyncio.create_task(managed.run_tasks())
     await wait_for_task(managed, task, WaitKind.APPROVAL)
@@ -92,7 +92,7 @@ async def test_only_snapshots_that_old_version_can_restore_count_for_rollback(tm
         required = {name: snapshot.required_version for name, snapshot in listed.items()}
         assert required == {"before": "", "waiting": "", "mixed": NEW}
         report = await service.check(UpgradeRequest(cluster.id, TARGET, backup_check=True))
-        assert (report.snapshots.missing, report.snapshots.oldest_at) == (("fresh",), listed["waiting"].ended_at)
+        assert (report.snapshots.missing, report.snapshots.oldest_at) == (("fresh",), listed["waiting"].started_at)
         assert describe_restore_option(report.snapshots, service.clock.now()).warns
         assert "indices_backed_up" in {finding.rule for finding in report.findings if finding not in report.blocking}
         assert "indices_backed_up" not in {finding.rule for finding in report.blocking}

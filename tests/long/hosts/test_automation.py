@@ -38,7 +38,17 @@ def test_node_left_stopped_by_killed_cli_is_started_despite_sigterm(
     books = create_fake_cluster(rack, tmp_path)
     export_credentials(books, monkeypatch)
     adopt_over_ssh(books, fast_home)
-    upgrade = ("upgrade", "books", "--to", TARGET, "--no-canary", "--no-rehearse", "--if-needed", "--watch")
+    upgrade = (
+        "upgrade",
+        "books",
+        "--to",
+        TARGET,
+        "--no-canary",
+        "--no-rehearse",
+        "--no-snapshot",
+        "--if-needed",
+        "--watch",
+    )
     _, node = run_and_interrupt(fast_home, "kill", SubStep.NODE_SHUTDOWN, *upgrade)
     assert list_down_hosts(books) == [node]
     status = CliOperator(books, fast_home).run("status", "books")

@@ -190,7 +190,7 @@ async def test_failed_revert_of_task_is_evidence(rack, tmp_path, fast_home, monk
     books = create_fake_cluster(rack, tmp_path)
     add_service_setting(books, "ExecStartPre=/bin/false")
     with start_operator_session(books, fast_home, monkeypatch) as operator:
-        operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch", code=1)
+        operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--no-snapshot", "--watch", code=1)
     hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
     try:
         nodes = [

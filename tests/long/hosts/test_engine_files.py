@@ -103,7 +103,7 @@ def test_revert_and_rejection_restore_changed_files(
     break_version(books, PATCH)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_archives(fast_home, kind, VERSION, PATCH)
-        output = operator.run("upgrade", "books", "--to", PATCH, "--no-rehearse", "--watch", code=1)
+        output = operator.run("upgrade", "books", "--to", PATCH, "--no-rehearse", "--no-snapshot", "--watch", code=1)
         assert "injected startup failure" in output
         assert [homes.record_files(host) for host in books.hosts] == before
         break_version(books, "")

@@ -16,7 +16,7 @@ from tests.support.real_hosts.full_cluster import repeat_in_background
 from tests.support.real_hosts.rack import get_host_address
 from tests.support.real_hosts.upgrades import fetch_node_versions, fetch_start_times, wait_for_host_cleanup
 
-_CHECK = ("check", "books", "--to", TARGET)
+_CHECK = ("check", "books", "--to", TARGET, "--no-snapshot")
 _DISCOVERY_RULES = ("node_finds_cluster", "bootstrap_over")
 
 
@@ -35,7 +35,7 @@ def follow_discovery_remedies(operator):
 def decide_on_canary(operator, logins, decision):
     """Return the hosts that the upgrade changed. The others keep their rehearsal's result for a day."""
     books = operator.books
-    canary = operator.upgrade_canary(TARGET)
+    canary = operator.upgrade_canary(TARGET, "--no-snapshot")
     assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, TARGET]
     assert logins.list_working_hosts() == list(books.hosts)
     assert f"upgrade Kibana to {TARGET}" in operator.run("status", "books")

@@ -66,7 +66,7 @@ class HostRejectionSweep(HostSweep):
     def prepare(self) -> None:
         if TARGET not in fetch_node_versions(self.books):  # after a refusal, the canary is still waiting
             self.books.rack.run(self.host, _ADD_INITIAL_MASTERS)
-            self.host = self.operator.upgrade_canary(TARGET, "--no-rehearse")
+            self.host = self.operator.upgrade_canary(TARGET, "--no-rehearse", "--no-snapshot")
 
 
 @pytest.mark.parametrize("kind", [HostUpgradeSweep, HostRejectionSweep], ids=["downtime", "rejection"])

@@ -13,7 +13,7 @@ from tests.support.real_hosts.legacy_elasticsearch import DOCUMENTS, HOST, URL, 
 from tests.support.real_hosts.operators import CliOperator
 from tests.support.remedies.remedy_parser import parse_remedy_options
 
-_REQUEST = ("books", "--to", TARGET, "--downtime")
+_REQUEST = ("books", "--to", TARGET, "--downtime", "--no-snapshot")
 _KEYWORD = {"type": "keyword"}
 _CONTEXTS = [{"name": f"c{number}", "type": "category"} for number in range(11)]
 # Elasticsearch 8 accepts these mappings only in an index from version 7.

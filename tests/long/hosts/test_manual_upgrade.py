@@ -17,6 +17,7 @@ from tests.support.real_hosts.rack import Rack, get_host_address
 from tests.support.real_hosts.upgrades import (
     UPGRADE_TIMEOUT_S,
     add_java_option,
+    ensure_repository,
     export_credentials,
     fetch_node_versions,
     fetch_task_from_server,
@@ -45,7 +46,7 @@ async def run_printed_commands(books: BooksCluster, target: str, home: Path, mon
             home, "cluster", "adopt", "books", books.url, "--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca)
         )
         async with generate_traffic([f"https://{get_host_address(name)}:9200" for name in HOSTS], books.ca):
-            args = ("upgrade", "books", "--to", target, "--by-hand", "--no-canary", "--json")
+            args = ("upgrade", "books", "--to", target, "--by-hand", "--no-canary", "--json", *ensure_repository(books))
             task_id = json.loads(await asyncio.to_thread(run_cli_command, home, *args))["task_id"]
             while (task := await asyncio.to_thread(fetch_task_from_server, home, task_id)) is None or task[
                 "status"

@@ -16,7 +16,7 @@ from tests.support.real_hosts.rack import Rack
 
 UNIT = f"{UNITS}/opensearch.service"
 ANALYZER = f"{UNITS}/opensearch-performance-analyzer.service"
-UPGRADE = ("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch")
+UPGRADE = ("upgrade", "books", "--to", TARGET, "--no-rehearse", "--no-snapshot", "--watch")
 _ADDED = r"""LimitMEMLOCK=65536
 Restart=on-failure
 Environment="NOTE=it's $HOME! `id` \\ %%  a;"

@@ -97,7 +97,7 @@ def test_canary_rejection_restores_old_version_if_target_was_preinstalled(
         replace_release(books, host, kind)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
-        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse", "--no-snapshot")
         operator.run("task", "reject", "books", "--watch")
     assert fetch_node_versions(books) == [VERSION] * 3
     assert rack.run(canary, _SHOW_DEFAULTS) == defaults

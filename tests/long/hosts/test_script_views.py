@@ -10,7 +10,7 @@ from tests.support.real_hosts.upgrades import export_credentials, fetch_node_ver
 from tests.support.terminal import run_in_terminal
 
 SCRIPT = r"(?s)sudo bash -ec '\n.*?\n *'(?=\n|$)"
-UPGRADE = ("upgrade", "books", "--to", TARGET, "--no-canary")
+UPGRADE = ("upgrade", "books", "--to", TARGET, "--no-canary", "--no-snapshot")
 
 
 def list_script_words(screen):

@@ -78,7 +78,7 @@ def test_root_command_runs_as_service_user_when_server_is_stopped(rack: Rack, bo
 
 
 def test_upgrade_resumes_after_service_restart(rack: Rack, books: BooksCluster) -> None:
-    task = run_cli(rack, "upgrade books --to opensearch:3.4.0 --no-canary")["task_id"]
+    task = run_cli(rack, "upgrade books --to opensearch:3.4.0 --no-canary --no-snapshot")["task_id"]
     wait_for_completed_nodes(rack, task, 1)
     restart_unit(rack)
     wait_until_resumed(rack, task)

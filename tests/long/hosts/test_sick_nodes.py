@@ -106,7 +106,7 @@ async def test_upgrade_succeeds_without_retry(rack, fast_home, monkeypatch, inje
 
     def upgrade(operator):
         books.request("GET", "/_cluster/health?wait_for_events=languid&timeout=50s")  # it has just booted
-        operator.run("upgrade", "books", "--to", TARGET, "--no-canary", "--no-rehearse")
+        operator.run("upgrade", "books", "--to", TARGET, "--no-canary", "--no-rehearse", "--no-snapshot")
         inject(operator, monkeypatch)
         operator.run("task", "watch", "books")
 

@@ -22,6 +22,7 @@ from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.upgrades import (
     UPGRADE_TIMEOUT_S,
     adopt_over_ssh,
+    ensure_repository,
     export_credentials,
     fetch_node_versions,
     fetch_plugin_versions,
@@ -51,7 +52,7 @@ def test_upgrade_without_server_survives_locked_database(
     adopt_over_ssh(books, fast_home)
     args = ("upgrade", "books", "--to", f"elasticsearch:{TARGET}", "--no-canary", "--no-rehearse", "--watch")
     errors = tmp_path / "errors"
-    upgrade = ShardliftProcess(fast_home, *args, output=tmp_path / "output", errors=errors)
+    upgrade = ShardliftProcess(fast_home, *args, *ensure_repository(books), output=tmp_path / "output", errors=errors)
     rack.run("h1", "timeout 300 sh -c 'until test -e /var/lib/shardlift-host; do sleep 0.1; done'")
     with closing(sqlite3.connect(fast_home / "shardlift.db", timeout=60)) as database:
         database.execute("BEGIN IMMEDIATE")

@@ -9,7 +9,6 @@ import pytest
 from playwright.sync_api import BrowserContext, expect
 
 from tests.support.browser.site import (
-    approve_without_snapshot,
     browser,
     click_button,
     context,
@@ -20,6 +19,7 @@ from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.upgrades import (
     UPGRADE_TIMEOUT_S,
+    ensure_repository,
     export_credentials,
     fetch_node_versions,
     wait_for_host_cleanup,
@@ -34,6 +34,7 @@ def test_cluster_is_upgraded_over_ssh_from_web_ui(
     books.request(
         "PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}}
     ).raise_for_status()
+    ensure_repository(books)
     export_credentials(books, monkeypatch)
     with run_web_ui_server(fast_home, monkeypatch) as site:
         page = site.sign_in(context)
@@ -80,7 +81,7 @@ def test_cluster_is_upgraded_over_ssh_from_web_ui(
         expect(page.locator("#log")).to_contain_text("INFO")
         expect(locate_fact(page, "Clients affected")).to_contain_text("No")
         expect_heading("is waiting for approval")
-        approve_without_snapshot(page)
+        click_button(page, "Approve")
         expect_heading("books was upgraded to OpenSearch 3.4.0", UPGRADE_TIMEOUT_S)
         expect(page.locator("#state")).to_contain_text("root started the upgrade")
     assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)

@@ -74,7 +74,7 @@ def test_nested_mount_or_package_lock_blocks_canary_rejection(
 ) -> None:
     books = create_fake_cluster(rack, tmp_path)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
-        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse", "--no-snapshot")
         started = fetch_start_times(books)
         add_nested_mount(books, canary)
         assert _MOUNT in operator.run(*_REJECT, code=3)

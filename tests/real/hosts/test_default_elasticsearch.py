@@ -1,7 +1,11 @@
 """Rehearsal, upgrade, rollback and restore of one Elasticsearch node, as its package sets it up."""
 
 import asyncio
+import json
+import uuid
 
+from tests.support.cli_process import run_cli_command
+from tests.support.engine.managed_cluster import extract_remedy_request
 from tests.support.real_hosts.default_elasticsearch import TARGET, VERSION, create_default_cluster
 from tests.support.real_hosts.default_operator import (
     NativeLogins,
@@ -11,7 +15,6 @@ from tests.support.real_hosts.default_operator import (
     follow_settings_remedy,
 )
 from tests.support.real_hosts.file_system import list_differences, record_files
-from tests.support.real_hosts.full_cluster import register_repository
 from tests.support.real_hosts.rack import BACKUPS
 from tests.support.real_hosts.upgrades import (
     REPLACED,
@@ -36,7 +39,7 @@ def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_h
         findings = fetch_findings(fast_home, "check", *_REQUEST)
         assert "node_finds_cluster" not in findings
         follow_settings_remedy(rack, findings["bootstrap_over"])
-        edit_settings(rack, "h1", f"path.repo: {BACKUPS}")  # only for the restore after the rollback
+        edit_settings(rack, "h1", f"path.repo: {BACKUPS}/{uuid.uuid4().hex}")  # only for the restore after the rollback
         documents, files, started = shelves.fetch_documents(), record_files(rack, "h1"), fetch_start_times(books)
 
         edit_settings(rack, "h1", "no.such.setting: 1")
@@ -61,7 +64,9 @@ def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_h
         differences = list_differences(files, record_files(rack, "h1"), ("/var/lib/elasticsearch/*", f"{REPLACED}*"))
         assert not differences, "\n".join(differences)
 
-        register_repository(books, f"{tmp_path.parent.name}-{tmp_path.name}")
+        refusal = json.loads(run_cli_command(fast_home, "snapshot", "create", "books", "--json", code=3))
+        method, path, body = extract_remedy_request(refusal["remedy"])
+        books.request(method, path, body).raise_for_status()
         operator.run("snapshot", "create", "books", "--name", "before")
         shelves.request("DELETE", "/shelf-changed/_doc/1")
         operator.run("snapshot", "restore", "books", "before", "--indices", "shelf-changed", "--replace", "--yes")

@@ -45,7 +45,7 @@ def test_revert_preserves_node_data(
     before, ids = record_host_files(books), fetch_node_ids(books)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
-        output = operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch", code=1)
+        output = operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--no-snapshot", "--watch", code=1)
         assert "injected startup failure" in output
         assert fetch_node_versions(books) == [VERSION] * 3
         (failed,) = operator.wait_for(lambda task: task["status"] == "FAILED")["current_nodes"]
@@ -66,7 +66,7 @@ def test_rejection_clears_canary_data(
     settings = {host: rack.run(host, show_settings).splitlines() for host in books.hosts}
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
-        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse", "--no-snapshot")
         assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, TARGET]
         edit_config_after_upgrade(books, canary)
         operator.run("task", "reject", "books", "--watch")

@@ -42,7 +42,7 @@ def verify_rejection(books: BooksCluster, home: Path, monkeypatch: pytest.Monkey
         shelves.request("PUT", "/shelf-*/_settings", {"number_of_replicas": 1})  # so that the canary can be drained
         repository = books.rack.run("h1", list_repository)
 
-        canary = operator.upgrade_canary("3.4.0", "--no-rehearse")
+        canary = operator.upgrade_canary("3.4.0", "--no-rehearse", "--no-snapshot")
         assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, "3.4.0"]
         operator.run("task", "abort", "books", "--watch")
         asyncio.run(wait_for_host_cleanup(books.rack, recovered=True))

@@ -6,7 +6,7 @@ from playwright.sync_api import BrowserContext, Page, expect
 
 from tests.support.browser.site import WebUiServer, click_button, expect_headline
 
-PLAN = "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes"
+PLAN = "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes"
 
 
 def open_restore_form(site: WebUiServer, context: BrowserContext) -> Page:
@@ -40,16 +40,16 @@ def test_deleted_snapshot_is_not_replaced_by_its_neighbor(site: WebUiServer, con
     expect(page.locator("#restore .error")).to_contain_text("second")
 
 
-def untick_safety_options(page: Page) -> None:
+def waive_safeguards(page: Page) -> None:
     expect_headline(page, "can be upgraded")
     page.get_by_label("wait for my approval").uncheck()
-    page.get_by_label("Take a snapshot first").uncheck()
+    page.get_by_label("without taking a snapshot").check()
 
 
 def test_changed_options_need_a_new_plan(site: WebUiServer, context: BrowserContext) -> None:
     site.add_default_cluster("books")
     page = site.sign_in(context, PLAN)
-    untick_safety_options(page)
+    waive_safeguards(page)
     expect(page.get_by_role("button", name="Start the upgrade")).to_have_count(0)
     with page.expect_download() as download:
         page.get_by_role("link", name="Download the report").click()
@@ -68,16 +68,16 @@ def test_changed_options_need_a_new_plan(site: WebUiServer, context: BrowserCont
 def test_restored_options_make_the_plan_valid_again(site: WebUiServer, context: BrowserContext) -> None:
     site.add_default_cluster("books")
     page = site.sign_in(context, PLAN)
-    untick_safety_options(page)
+    waive_safeguards(page)
     page.get_by_label("wait for my approval").check()
-    page.get_by_label("Take a snapshot first").check()
+    page.get_by_label("without taking a snapshot").uncheck()
     expect(page.get_by_role("button", name="Start the upgrade")).to_be_visible()
 
 
 def test_server_refuses_options_that_were_not_planned(site: WebUiServer, context: BrowserContext) -> None:
     site.add_default_cluster("books")
     page = site.sign_in(context, PLAN)
-    untick_safety_options(page)
+    waive_safeguards(page)
     page.locator("#how").evaluate("form => form.requestSubmit()")  # as a browser without scripts would
     expect(page.locator("main .error")).to_contain_text("no longer match the plan")
     assert site.call_api("GET", "clusters/books/tasks")["total"] == 0

@@ -12,22 +12,22 @@ def submit_cluster_check(site: WebUiServer, page: Page, cluster: RestCluster, ur
     page.goto(f"{site.url}/add")
     page.get_by_label("Node URL").fill(url)
     click_button(page, "Check this cluster")
-    expect_headline(page, "books can be upgraded to")
+    expect_headline(page, "books cannot be upgraded to")  # without a repository
 
 
 def test_duplicate_cluster_name_and_missing_repository_are_reported(site: WebUiServer, context: BrowserContext) -> None:
-    test, prod = (RestCluster([RestNode(f"data-{at}") for at in range(3)], uuid=uuid) for uuid in ("test", "prod"))
+    nodes = [RestNode(f"data-{at}") for at in range(3)]
+    test, prod = (RestCluster(list(nodes), uuid=uuid, repositories=()) for uuid in ("test", "prod"))
     with serve_cluster(test) as test_url, serve_cluster(prod) as prod_url:
         page = site.sign_in(context)
         name = page.get_by_label("Name in Shardlift")
         submit_cluster_check(site, page, test, test_url)
         click_button(page, "Add this cluster")
         click_button(page, "Show the plan")
-        page.get_by_label("Take a snapshot first").check()
         page.locator("[name=window]").evaluate("(field, hours) => field.value = hours", make_closed_window())
         click_button(page, "Update the plan")
         expect_headline(page, "Fix 1 issue first")
-        expect(page.locator("#state")).to_contain_text("has no snapshot repository")
+        expect(page.locator("#state")).to_contain_text("no snapshot repository is registered")
         known = site.call_api("GET", "clusters/books")["cluster_id"]
 
         submit_cluster_check(site, page, test, test_url)
@@ -48,7 +48,7 @@ def test_plan_shows_rollback_method_and_warns_if_node_marked_dead_is_running(
     site: WebUiServer, context: BrowserContext
 ) -> None:
     site.add_default_cluster("books", speed=200)
-    page = site.sign_in(context, "/clusters/books/upgrade?snapshot=yes")
+    page = site.sign_in(context, "/clusters/books/upgrade")
     expect(locate_fact(page, "Rollback").first).to_contain_text("A new snapshot")
     page.goto(f"{site.url}/clusters/books/nodes/replace")
     page.locator("[name=node]").select_option(format_node_name("books", 1))

@@ -6,7 +6,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.support.browser.gallery import Gallery, format_node_name, make_closed_window, wait_for_condition
-from tests.support.browser.site import WebUiServer, approve_without_snapshot, click_button, expect_headline, locate_fact
+from tests.support.browser.site import WebUiServer, click_button, expect_headline, locate_fact
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 
@@ -168,14 +168,13 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     site.add_cluster("mail", "elasticsearch:7.17.28", 3, {"speed": 200})
     page = site.sign_in(context, "/clusters/mail/upgrade")
     page.locator("[name=image]").select_option("elasticsearch:9.2.8")
-    page.get_by_label("Take a snapshot").check()
     click_button(page, "Plan with the changed options")
     expect_headline(page, "mail can be upgraded to Elasticsearch 9.2.8 in 2 hops now")
     assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "the plan for this release has not been reviewed"
     click_button(page, "Start the upgrade")
     expect_headline(page, "mail is waiting for you: 5 indices are too old")
     snapshots = site.call_api("GET", "clusters/mail/snapshots")["snapshots"]
-    assert [snapshot["state"] for snapshot in snapshots] == ["SUCCESS"] * 2, "before the first hop and the rebuild"
+    assert [snapshot["state"] for snapshot in snapshots] == ["SUCCESS"], "before the first hop"
     click_link(page, "Clusters")
     click_link(page, "1 waiting for you")
     expect(page.locator("#clusters")).to_contain_text("hop 1 of 2 is done")
@@ -208,7 +207,7 @@ def test_group_upgrade_keeps_order_across_server_restart(site: WebUiServer, cont
     expect(page.locator("tr", has_text="east")).to_contain_text("Starts after west")
     assert site.call_api("GET", "clusters/east/tasks")["total"] == 0
     click_link(page, "Task")
-    approve_without_snapshot(page)
+    click_button(page, "Approve")
     click_link(page, "Clusters")
     expect(page.locator("tr", has_text="east")).to_contain_text("approval")
     assert (fetch_node_versions(site, "west"), fetch_node_versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
@@ -318,7 +317,7 @@ def test_ten_tabs_reconnect_after_server_restart(site: WebUiServer, context: Bro
     site.start()
     expect(tabs[0].locator("#connection")).to_be_hidden()
     click_button(tabs[0], "Open the upgrade")
-    approve_without_snapshot(tabs[0])
+    click_button(tabs[0], "Approve")
     for tab in tabs:
         set_tab_visibility(tab, visible=True)
         expect_headline(tab, "logs-eu was upgraded to OpenSearch 3.4.0")
@@ -336,7 +335,7 @@ def test_shared_link_gives_guests_read_only_access_until_revoked(
     page.goto(link)
     expect_headline(page, "You are signed in as")
     click_button(page, "Stay")
-    expect(page.get_by_role("link", name="Approve")).to_be_visible()
+    expect(page.get_by_role("button", name="Approve")).to_be_visible()
 
     with browser.new_context(timezone_id="Asia/Kolkata", viewport={"width": 1920, "height": 1080}) as others:
         guest = others.new_page()
@@ -387,4 +386,4 @@ def test_start_button_is_below_options_on_mobile(site: WebUiServer, context: Bro
     click_button(page, "Review the options")
     start = page.get_by_role("button", name="Start the upgrade")
     expect(start).to_have_count(1)
-    assert start.bounding_box()["y"] > page.locator("[name=snapshot]:visible").bounding_box()["y"]
+    assert start.bounding_box()["y"] > page.locator("[name=no_snapshot]:visible").bounding_box()["y"]

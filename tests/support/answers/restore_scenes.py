@@ -173,6 +173,8 @@ async def scene_way_back_privileges(stage: SceneContext) -> None:
     limited = stage.upgrader if facts.engine is EngineKind.OPENSEARCH else stage.reader
     missing = await limited.restores.find_missing_privileges(facts.engine)
     none = await stage.restorer.restores.find_missing_privileges(facts.engine)
+    reader_lacks = await stage.reader.restores.find_missing_privileges(facts.engine)
+    assert ("cluster:admin/snapshot/create" in reader_lacks) == facts.secured
     definition = (await limited.fetch_repository_definitions())["own"]
     refused = []
     if facts.secured:
@@ -236,7 +238,8 @@ async def scene_objects(stage: SceneContext) -> None:
         await stage.send_request("PUT _data_stream/events")
     await stage.wait_until_stable()
 
-    saved, limited = await objects.read(facts.engine), await stage.upgrader.objects.read(facts.engine)
+    saved, limited = await objects.read(facts.engine), await stage.reader.objects.read(facts.engine)
+    with_snapshot = await stage.upgrader.objects.read(facts.engine)
     await _delete_test_objects(stage, [*bodies])
     for kind in bodies:
         await objects.create(
@@ -260,6 +263,7 @@ async def scene_objects(stage: SceneContext) -> None:
     assert links.routing_shards == 1024 or not typeless
     assert links.rolled_over_aliases == ("logs",) * typeless
     assert (saved.unreadable, limited.unreadable) == ((), ("alias definitions",) if facts.secured else ())
+    assert (with_snapshot.aliases, with_snapshot.unreadable) == (saved.aliases, ())
     assert limited.aliases["logs-1"].keys() == {"logs", "some"}
 
 

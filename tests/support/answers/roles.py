@@ -51,6 +51,7 @@ UNGRANTED_CALLS = {
 _EXPECTED_DENIALS = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene records the permission error
+    "PUT /_snapshot/%23",  # the test for the privilege to take a snapshot
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
     "GET /_plugins/_security/api/roles",  # the filters of a role that cannot be read count as unknown
     "GET /_security/role",  # the plan warns that it cannot check the roles

@@ -12,9 +12,9 @@ from tests.support.answers.scene_context import SceneContext
 _UNPARSED = {"enabled": False}
 
 
-def _filter_user_indices(indices: Iterable[str]) -> list[str]:
+def _filter_user_indices(indices: Iterable[str] | None) -> list[str]:
     """Return the sorted index names without the system indices, which Elasticsearch adds to every snapshot."""
-    return sorted(name for name in indices if not name.startswith("."))
+    return sorted(name for name in indices or () if not name.startswith("."))
 
 
 async def scene_backups(stage: SceneContext) -> None:
@@ -31,7 +31,7 @@ async def scene_backups(stage: SceneContext) -> None:
     with pytest.raises(EngineError, match="no index matches"):
         await admin.take_snapshot("own", "none", "nothing-*")
     for name, indices in (("z-old", "books,fil*"), ("a-new", "books")):
-        await admin.take_snapshot("own", name, indices)
+        await stage.upgrader.take_snapshot("own", name, indices)
         await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     await admin.take_snapshot("own", "a-new", "books")  # retry, as if the response had been lost
     await stage.send_request("DELETE films")
@@ -53,17 +53,30 @@ async def scene_backups(stage: SceneContext) -> None:
         "films": "z-old",
     }
     assert _filter_user_indices(observation.snapshotted_indices or ()) == ["books", "films"]
-    snapshots = {snapshot.name: snapshot for snapshot in await stage.reader.list_snapshots("own")}
+    assert [(entry.name, entry.indices) for entry in await stage.reader.list_snapshots("own")] == [
+        ("a-new", None),
+        ("z-old", None),
+    ]
+    snapshots = await stage.reader.fetch_snapshots("own", ["a-new", "z-old", "none"])
     new, old = snapshots["a-new"], snapshots["z-old"]
+    assert (len(snapshots), new.is_own) == (2, stage.facts.is_at_least("7.3.0"))
+    assert await stage.reader.fetch_snapshots("missing", ["a-new"]) == {}
+    assert await stage.reader.list_policy_repositories() == frozenset()
     assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
-    assert new.shards == len(new.indices) + 1
+    assert new.shards == len(new.indices or ()) + 1
     assert (_filter_user_indices(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
     times = [at for snapshot in (old, new) for at in (snapshot.started_at, snapshot.ended_at) if at is not None]
     assert (len(times), times) == (4, sorted(times))
     assert (await stage.reader.list_snapshots("missing"), await stage.reader.list_mounted_indices()) == ((), ())
     for name in ("a-new", "a-new", "z-old"):
-        await admin.delete_snapshot("own", name)
+        await stage.upgrader.delete_snapshot("own", name)
     assert await admin.list_snapshots("own") == ()
+
+
+def _mark_as_scheduled(stage: SceneContext) -> dict[str, object]:
+    """Return the metadata that SLM or SM adds. The test archives have neither."""
+    key = "sm_policy" if stage.facts.is_at_least(None) else "policy"
+    return {"metadata": {key: "nightly"}} if stage.facts.is_at_least("7.3.0") else {}
 
 
 async def scene_running_snapshot(stage: SceneContext) -> None:
@@ -78,7 +91,7 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
         await stage.send_request(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
     slow = {"location": f"{stage.facts.repositories}/slow", "max_snapshot_bytes_per_sec": "4kb"}
     await stage.admin.add_repository("slow", slow)
-    await stage.admin.take_snapshot("slow", "now", "books")
+    await stage.send_request("PUT _snapshot/slow/now", {"indices": "books", **_mark_as_scheduled(stage)})
     await stage.wait_until(
         "_snapshot/_status",
         lambda response: response["snapshots"] and response["snapshots"][0]["shards_stats"]["started"],
@@ -92,7 +105,12 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     )
     (running,) = await stage.reader.list_snapshots("slow")
     assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
-    assert running.started_at is not None
+    assert (running.started_at is not None, running.failed_shards) == (True, 0)
+    (progress,) = await stage.reader.list_running_snapshots()
+    assert (progress.name, progress.repository) == ("now", "slow")
+    assert progress.policy == ("nightly" if _mark_as_scheduled(stage) else "")
+    assert progress.shards_done < progress.shards
+    assert progress.done_bytes < progress.total_bytes
     await stage.upgrader.put_setting("persistent", EXCLUDE_NAME, "x")
     await stage.upgrader.flush()
     await stage.upgrader.retry_failed_allocations()

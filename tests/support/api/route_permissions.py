@@ -32,6 +32,7 @@ _ROUTES = {
         GET A/clusters/{cluster}/comparisons/{comparison}; GET A/clusters/{cluster}/comparisons/{comparison}/report
         GET /clusters/{name}/comparisons/{comparison}; GET /live/clusters/{name}/comparisons/{comparison}
         GET /clusters/{name}/comparisons/{comparison}/report
+        GET A/clusters/{cluster}/snapshots/{snapshot}
         GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events; GET A/groups/{group_id}
         GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
         GET A/status; GET A/clusters/{cluster}/status; GET A/tasks/{task_id}/status

@@ -92,12 +92,6 @@ def click_button(page: Page, name: str) -> None:
     page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
 
 
-def approve_without_snapshot(page: Page) -> None:
-    click_button(page, "Approve")
-    page.get_by_label("Yes, although this upgrade can never be undone").check()
-    click_button(page, "Approve the canary")
-
-
 @pytest.fixture
 def site(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WebUiServer]:
     with run_web_ui_server(fast_home, monkeypatch) as server:

@@ -13,6 +13,7 @@ from tests.support.clusters.rest_cluster import QuietServer
 
 # Node names can contain any characters.
 NAMES = ("data 1", "données-2", "data-3")
+_LISTED_FIELDS = {"snapshot", "uuid", "state", "indices"}
 
 
 class AdoptableCluster:
@@ -85,7 +86,10 @@ class AdoptableCluster:
             snapshot = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
             snapshot |= dict.fromkeys(("start_time_in_millis", "end_time_in_millis"), 1_798_318_857_335)
             self.repositories[repository].append(snapshot)
-        return {"snapshots": self.repositories[repository], "accepted": True}
+        snapshots = self.repositories[repository]
+        if "verbose=false" in path:  # the engines then read only the repository's index
+            snapshots = [{key: entry[key] for key in entry.keys() & _LISTED_FIELDS} for entry in snapshots]
+        return {"snapshots": snapshots, "accepted": True}
 
     def _build_node_info(self, name: str) -> dict[str, object]:
         return {

@@ -32,6 +32,7 @@ class FakeResponse:
     raw: bytes | None = None
     kind: str = "application/json"
     location: str | None = None
+    warning: str | None = None
 
 
 RESET = FakeResponse(reset=True)
@@ -71,6 +72,7 @@ class FakeNode:
                 body = reply.raw if reply.raw is not None else json.dumps(reply.body).encode()
                 head = f"HTTP/1.1 {reply.status} X\r\ncontent-type: {reply.kind}\r\ncontent-length: {len(body)}"
                 head += "" if reply.location is None else f"\r\nlocation: {reply.location}"
+                head += "" if reply.warning is None else f"\r\nwarning: {reply.warning}"
                 writer.write(head.encode() + b"\r\n\r\n" + body)
                 await writer.drain()
         except ConnectionError, asyncio.IncompleteReadError:

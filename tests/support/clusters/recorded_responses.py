@@ -19,7 +19,13 @@ SYNTHETIC_RESPONSES: dict[str, object] = {
     "GET /_snapshot/_all": {"r1": {"type": "fs", "settings": {}}},
     "GET /_snapshot/r1/s1": {
         "snapshots": [
-            {"snapshot": "s1", "state": "SUCCESS", "start_time_in_millis": LATER_MS, "end_time_in_millis": LATER_MS}
+            {
+                "snapshot": "s1",
+                "state": "SUCCESS",
+                "indices": ["books", ".dotted-x"],
+                "start_time_in_millis": LATER_MS,
+                "end_time_in_millis": LATER_MS,
+            }
         ]
     },
     "GET /_dangling": {"_nodes": {"failed": 0}, "dangling_indices": [{"index_name": "ghost"}]},

@@ -77,6 +77,7 @@ class RestCluster:
     indices: int = 3
     replicas: int = 1
     persistent: Mapping[str, str] = field(default_factory=dict)
+    repositories: tuple[str, ...] = ("shardlift",)
     leaving: Sequence[str] = ()
     zone_attribute: str = "zone"
     own_attributes: tuple[str, ...] = ()  # attributes whose value is the node's name
@@ -143,7 +144,9 @@ class RestCluster:
             "/_nodes": self._build_nodes_info,
             "/_tasks": lambda: {"tasks": []},
             "/_dangling": lambda: {"_nodes": {"failed": 0}, "dangling_indices": []},
+            "/_snapshot/_all": lambda: {name: {"type": "fs"} for name in self.repositories},
             "/_snapshot": dict,
+            "/_recovery": dict,
         }
         return next((build() for prefix, build in builders.items() if path.startswith(prefix)), None)
 

@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from tests.support.clusters import rolling_documents as documents
+from tests.support.clusters import rolling_snapshots
 from tests.support.clusters.filtered_json import render_json
 from tests.support.clusters.rolling_documents import Document
 from tests.support.clusters.rolling_state import RollingIndex, RollingNode, RollingState
@@ -53,6 +54,7 @@ class RollingApi:
 
     def __init__(self, state: RollingState) -> None:
         self._state = state
+        self.repository = rolling_snapshots.RollingRepository(state)
         self._bodies: dict[Hashable, bytes] = {}
         self._cached_revision = 0
 
@@ -65,6 +67,8 @@ class RollingApi:
         if self._state.master is None and request.path.startswith("/_cluster") and not request.is_set("local"):
             return 503, _RefusalError(503, "cluster_manager_not_discovered_exception", "").body
         try:
+            if request.parts[:1] == ["_snapshot"]:  # not cached, because a snapshot advances with time
+                return 200, render_json(self._answer_snapshot_request(request), filter_path)
             if request.method != "GET":
                 document = self._change(request)
                 return 200, b"" if document is None else render_json(document, filter_path)
@@ -103,15 +107,41 @@ class RollingApi:
                 document = documents.build_recoveries(indices, active_only=request.is_set("active_only"))
             case ["_nodes", *parts]:
                 document = {"nodes": self._read_nodes(request, parts)}
+            case _:
+                document = self._read_other(request)
+        return document
+
+    def _read_other(self, request: RollingRequest) -> Document:
+        match request.parts:
             case ["_tasks"]:
-                document = {"tasks": []}
+                return {"tasks": []}
             case ["_dangling"]:
-                document = {"_nodes": {"failed": 0}, "dangling_indices": []}
-            case ["_snapshot", repository]:
-                document = {"snapshots": []} if repository == "_status" else {}
+                return {"_nodes": {"failed": 0}, "dangling_indices": []}
+            case ["_plugins", "_ism" | "_sm", "policies"] if not self._state.is_elasticsearch:
+                return {"policies": [], "total_policies": 0}
+            case ["_alias"]:
+                return {name: {"aliases": {"logs": {}}} for name in self._state.indices}
             case _:
                 raise _make_unsupported_error(request)
-        return document
+
+    def _answer_snapshot_request(self, request: RollingRequest) -> Document:
+        match request.method, request.parts[1:]:
+            case "GET", ["_all"]:
+                return {rolling_snapshots.NAME: {"type": "fs", "settings": {"location": "/srv/snapshots"}}}
+            case "GET", ["_status"]:
+                return self.repository.build_status()
+            case _, [repository, *_] if repository != rolling_snapshots.NAME:
+                raise _RefusalError(404, "repository_missing_exception", f"[{repository}] missing")
+            case "POST", [_, "_verify"]:
+                return {"nodes": {node.id: {"name": node.name} for node in self._state.list_members()}}
+            case "PUT", [_, name]:
+                self.repository.start_snapshot(name, json.loads(request.body))
+                return {"accepted": True}
+            case "GET", [_, names] if self._state.is_elasticsearch or "index_names" not in request.params:
+                verbose, index_names = (request.params.get(name) != "false" for name in ("verbose", "index_names"))
+                return self.repository.build_listing(names, verbose=verbose, index_names=index_names)
+            case _:
+                raise _make_unsupported_error(request)
 
     def _read_nodes(self, request: RollingRequest, parts: list[str]) -> Document:
         has_selector = bool(parts) and not {*parts[0].split(",")} <= {"stats", *_INFO_METRICS}

@@ -35,6 +35,9 @@ _PLUGINS = [name for name in PLUGINS if name != "opensearch-security"]  # the fa
 def build_root(node: RollingNode) -> Document:
     version = {"distribution": "opensearch", "number": node.version, "build_type": "deb", "build_snapshot": False}
     tagline = "The OpenSearch Project: https://opensearch.org/"
+    if node.is_elasticsearch:
+        del version["distribution"]
+        tagline = "You Know, for Search"
     return {"name": node.name, **_CLUSTER, "version": version, "tagline": tagline}
 
 
@@ -140,7 +143,7 @@ def _build_metadata(index: RollingIndex, *, flat: bool) -> Document:
         "index.provided_name": index.name,
         "index.replication.type": "DOCUMENT",
         "index.uuid": make_id(index.name),
-        "index.version.created": "136408227",
+        "index.version.created": "8537000" if index.copies[0].node.is_elasticsearch else "136408227",
     }
     return {
         "state": "open",
@@ -241,6 +244,7 @@ def build_node_info(node: RollingNode, metrics: Collection[str], *, flat: bool) 
         "plugins": [
             {"name": name, "version": f"{node.version}.0", "opensearch_version": node.version, "description": name}
             for name in _PLUGINS
+            if not node.is_elasticsearch
         ],
     }
     return _describe_node(node) | {"version": node.version, "build_type": "deb"} | _select(sections, metrics)
@@ -248,7 +252,8 @@ def build_node_info(node: RollingNode, metrics: Collection[str], *, flat: bool) 
 
 def _list_roles(node: RollingNode) -> list[str]:
     data_roles = ["data", "ingest", "remote_cluster_client"] if node.holds_data else []
-    return ["cluster_manager", *data_roles] if node.is_master_eligible else data_roles
+    master = "master" if node.is_elasticsearch else "cluster_manager"
+    return [master, *data_roles] if node.is_master_eligible else data_roles
 
 
 def _describe_node(node: RollingNode) -> Document:

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Coroutine, Hashable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from threading import Thread
 from typing import Any
@@ -19,7 +19,7 @@ from typing import Any
 from aiohttp import web
 
 from tests.support.clusters.rolling_api import RollingApi, RollingRequest
-from tests.support.clusters.rolling_state import RollingNode, RollingState
+from tests.support.clusters.rolling_state import RollingNode, RollingState, get_now_ms
 
 _REQUEST_LINE_MAX = 4096  # the default of `http.max_initial_line_length`
 _HEALTH_POLL_S = 0.05
@@ -44,6 +44,7 @@ class LoggedRequest:
     response_bytes: int
     is_whole_read: bool
     is_abandoned: bool
+    at_ms: int = field(default_factory=get_now_ms)
 
 
 class RollingServer:
@@ -62,6 +63,7 @@ class RollingServer:
         self.identical_reads_max = self.whole_reads_max = 0
         self.host_command = ""
         self._api = RollingApi(state)
+        self.repository = self._api.repository
         self._loop = loop
         self._reading = Counter[Hashable]()
         self._listeners: dict[RollingNode | None, tuple[asyncio.Server, web.Server]] = {}

@@ -43,6 +43,10 @@ class RollingNode:
         self.id = make_id(self.name)
 
     @property
+    def is_elasticsearch(self) -> bool:
+        return self.version.startswith(("8.", "9."))
+
+    @property
     def ephemeral_id(self) -> str:
         return make_id(self.name, self.starts)
 
@@ -86,7 +90,7 @@ class RollingIndex:
 
 
 class RollingState:
-    """OpenSearch 2.19.4 with three master-eligible nodes, and indices with one replica.
+    """OpenSearch 2.19.4 or Elasticsearch 8.19.21 with three master-eligible nodes, and indices with one replica.
 
     `copies` is rounded down to whole indices. `recovery_s` is the duration of each recovery and relocation.
     `revision` increases with each change.
@@ -100,12 +104,16 @@ class RollingState:
         shards_per_index: int = 5,
         dedicated_masters: bool = True,
         recovery_s: float = 0,
+        is_elasticsearch: bool = False,
     ) -> None:
+        self.is_elasticsearch = is_elasticsearch
         self.nodes: dict[str, RollingNode] = {}
         for at in range(nodes):
             holds_data = at >= MASTERS or not dedicated_masters
             name = f"{'data' if holds_data else 'master'}-{at:03d}"
             self.nodes[name] = RollingNode(name, f"127.89.{at // 250}.{at % 250 + 1}", at < MASTERS, holds_data)
+            if is_elasticsearch:
+                self.nodes[name].version = "8.19.21"
         self.shards_per_index = shards_per_index
         self.recovery_s = recovery_s
         self.indices = {index.name: index for index in self._create_indices(copies // (2 * shards_per_index))}

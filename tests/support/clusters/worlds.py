@@ -227,6 +227,9 @@ class SimulationLab:
             with suppress(asyncio.CancelledError, Crash):
                 await background
 
+    async def reload_cluster(self) -> Cluster:
+        return await self.service.load_cluster(self.cluster.id)
+
     async def reload_task(self, task: Task) -> Task:
         return await self.service.load_task(task.id)
 

@@ -134,7 +134,7 @@ class SampleProject:
 
         Requires a running server.
         """
-        self.run("upgrade", NAME, "--to", target, *options)
+        self.run("upgrade", NAME, "--to", target, "--no-snapshot", *options)
         task = self.wait_for_task(
             lambda current: has_ended(current) or (current["waits"] or {}).get("kind") == "approval"
         )

@@ -37,7 +37,7 @@ from tests.support.engine.unsecured import unpack_unsecured_engine
 STALL_SCALE = float(os.environ.get("STALL_SCALE", "1"))
 OPENSEARCH, ELASTICSEARCH = "opensearch:2.19.4", "elasticsearch:8.19.21"
 INDEX, ALIAS, SYSTEM_INDEX, DATA_STREAM = "orders", "sales", ".kibana_1", "events"
-REINDEX = ("reindex", "shop", "--for", "opensearch:3.4.0", "--yes")
+REINDEX = ("reindex", "shop", "--for", "opensearch:3.4.0", "--yes", "--no-snapshot")
 DOCUMENTS = {str(number): {"@timestamp": "2024-01-01", "total": number} for number in range(2500)}
 _PREDECESSORS = {OPENSEARCH: "opensearch:1.3.20", ELASTICSEARCH: "elasticsearch:7.17.29"}
 _PLUGINS = {ELASTICSEARCH: "DataStreamEndpoints.java", _PREDECESSORS[ELASTICSEARCH]: "DataStreamTimestamp.java"}

@@ -136,7 +136,8 @@ BLOCKS: dict[str, RuleInput] = {
         settings=ClusterSettings(transient={"cluster.routing.allocation.exclude._name": f"x,{NAMES[1]}"})
     ),
     "empty_disk_room": make_rule_input(new_hosts={NAMES[1]: NewHost("spare", "10.0.0.2", "10.0.0.9", free_bytes=1)}),
-    "no_running_snapshot": make_rule_input(running_snapshots=1),
+    "no_running_snapshot": make_rule_input(running_snapshots=None),
+    "snapshot_possible": make_rule_input(repository="missing"),
     "no_running_work": make_rule_input(running_operations=("indices:data/write/reindex (task x:7)",)),
     "cluster_writable": make_rule_input(settings=ClusterSettings({"cluster.blocks.read_only": "true"})),
     "canary_name_clear": make_rule_input(
@@ -191,7 +192,7 @@ BLOCKS: dict[str, RuleInput] = {
             hosts=(ObservedHost(NAMES[0], {"gateway.recover_after_data_nodes": "3"}, 21, has_custom_java=False),)
         )
     ),
-    "way_back_exists": make_full_restart_input(rollback_data_problems=None),
+    "way_back_exists": make_full_restart_input(rollback_data_problems=None, snapshot=False),
     "data_outlives_container": make_rule_input(
         has_operator_installation=True,
         readiness=Readiness(containers=frozenset(NAMES), data_mounts={NAMES[0]: (DataMount("/data", "/", "overlay"),)}),

@@ -26,7 +26,7 @@ from shardlift.model import EngineKind
 from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT, hash_with_bcrypt
 from tests.support.fake_hosts.certificates import CertificateAuthority, make_client_ssl_context
 from tests.support.real_hosts import base, packages
-from tests.support.real_hosts.rack import Rack, get_default_rack, get_host_address
+from tests.support.real_hosts.rack import BACKUPS, Rack, get_default_rack, get_host_address
 
 HOSTS = ("h1", "h2", "h3")
 SPARE = "h4"  # has no engine installed
@@ -38,6 +38,7 @@ _SETTINGS = {
     "cluster.initial_cluster_manager_nodes": list(HOSTS),
     "path.data": "/var/lib/opensearch",
     "path.logs": "/var/log/opensearch",
+    "path.repo": [BACKUPS],
     # The hosts fake a high vm.max_map_count, but the OpenSearch 3 unit has its own /proc.
     "node.store.allow_mmap": False,
     **{

@@ -97,7 +97,9 @@ def upgrade_and_roll_back(sweep: DiskSweep) -> None:
 def upgrade_and_reject(sweep: DiskSweep) -> None:
     """Upgrade the canary of three nodes, and reject it. The other scenario covers the preparation."""
     before, settings = digest_files(sweep), _read_file(sweep, _SETTINGS).splitlines()
-    sweep.run("upgrade", *UPGRADE, "--no-rehearse", options=("--until", "approval"), first_point="backup")
+    sweep.run(
+        "upgrade", *UPGRADE, "--no-rehearse", "--no-snapshot", options=("--until", "approval"), first_point="backup"
+    )
     sweep.end_operation(is_task_over=False)
     assert_upgraded(sweep, before)
     sweep.run("reject", "task", "reject", "books")

@@ -91,7 +91,7 @@ def create_fake_cluster(
     home = "/opt/opensearch" if kind == "archive" else "/usr/share/opensearch"
     preamble = f"set -e\nreleases=/srv/share/{(releases or build_fake_releases()).name} home={home}\n"
     script = preamble + _SCRIPT.format(install=_INSTALL[kind])
-    saved = _build_installed_disks(books, script, {**books.discovery_settings, **(settings or {})})
+    saved = _build_installed_disks(books, script, {**books.discovery_settings, "path.repo": None, **(settings or {})})
     shutil.copytree(saved / "certs", directory / "certs")
     replace(books, saved=saved).boot(saved=True)
     for host in books.hosts:

@@ -44,7 +44,7 @@ def create_full_cluster(
     books.boot(saved=False)
     source = f"echo 'deb [trusted=yes] file:/srv/share/{_REPOSITORY} ./' | sudo tee /etc/apt/sources.list.d/local.list"
     script = f"set -e\n{prepare}\n{source}\n{minimal.INSTALL.replace(minimal.VERSION, VERSION)}"
-    more = {**books.discovery_settings, "path.repo": [BACKUPS], **(settings or {})}
+    more = {**books.discovery_settings, **(settings or {})}
     minimal.provision_cluster(books, partial(minimal.install_opensearch_node, more=more, script=script))
     return books
 

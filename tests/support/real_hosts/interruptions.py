@@ -19,7 +19,18 @@ def interrupt_and_finish(
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
     books.request("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     adopt_over_ssh(books, home)
-    upgrade = ("upgrade", "books", "--to", target, "--no-canary", "--no-rehearse", "--watch", "--timeout", "1h")
+    upgrade = (
+        "upgrade",
+        "books",
+        "--to",
+        target,
+        "--no-canary",
+        "--no-rehearse",
+        "--no-snapshot",
+        "--watch",
+        "--timeout",
+        "1h",
+    )
 
     code, first = run_and_interrupt(home, "sigterm", sigterm, *upgrade)
     assert (code, list_down_hosts(books), len(fetch_node_versions(books))) == (143, [], len(books.hosts))

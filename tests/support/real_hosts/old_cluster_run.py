@@ -20,7 +20,7 @@ from tests.support.remedies.remedy_parser import parse_remedy_options
 
 Document = dict[str, Any]
 
-_REQUEST = (NAME, "--to", VERSIONS[-1], "--snapshot")
+_REQUEST = (NAME, "--to", VERSIONS[-1])
 _REFUSED = 3
 _PROMPT_LINES = 4
 _CONFIRMATION = re.compile(r"\? \[y/n\]:$", re.IGNORECASE)

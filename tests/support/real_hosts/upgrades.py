@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -192,7 +193,20 @@ def export_credentials(books: BooksCluster, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(books.rack.home / "ssh_config"))
 
 
+def ensure_repository(books: BooksCluster) -> tuple[str, ...]:
+    """Give a rolling upgrade a repository, unless the test has its own. Return `--no-snapshot` if none is possible."""
+    nodes = books.request("GET", "/_nodes/settings?flat_settings=true").raise_for_status().json()["nodes"].values()
+    registered = books.request("GET", "/_snapshot")  # the fake engine does not know this request
+    if len(nodes) < len(HOSTS) or not registered.is_success or any("path.repo" not in n["settings"] for n in nodes):
+        return ("--no-snapshot",)
+    if not registered.json():
+        settings = {"location": f"upgrades-{uuid.uuid4().hex}"}
+        books.request("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": settings}).raise_for_status()
+    return ()
+
+
 def adopt_over_ssh(books: BooksCluster, home: Path) -> None:
+    ensure_repository(books)
     access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
     run_cli_command(home, "cluster", "adopt", "books", books.url, *access)
 
@@ -220,6 +234,7 @@ async def upgrade_and_verify(
     response.raise_for_status()
     points = home / "crashes.json"
     points.write_text(json.dumps([["acted", books.hosts[step % len(books.hosts)], step] for step in SubStep]))
+    options += ensure_repository(books)
     export_credentials(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
     server = RestartingServer(home, points)
@@ -244,6 +259,7 @@ async def upgrade_and_verify(
             server.kill()
     assert fetch_node_versions(books) == [target.partition(":")[2]] * len(books.hosts)
     assert json.loads(points.read_text()) == []
+    assert sum(stage["name"] == "Snapshot" for stage in task["stage_results"]) == ("--no-snapshot" not in options)
     assert not any(books.request("GET", "/_cluster/settings").json().values())
     assert {name: rack.run(name, hash_config) for name in books.hosts} == before
     assert has_custom_jvm_option(books)

@@ -197,6 +197,10 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "obstacles._check_index_state": VerifiedRemedy(3),
     "rebuilder._undo_rebuild": VerifiedRemedy(1, _REBUILD),
+    "repositories._advise_choice": VerifiedRemedy(
+        1, "real/hosts/test_default_elasticsearch.py::test_auto_configured_node_is_upgraded_and_rolled_back"
+    ),
+    "runbook._build_snapshot_action": VerifiedRemedy(1, _RUNBOOK),
     "runbook._iter_last_copy_actions": VerifiedRemedy(1, _RUNBOOK),
     "runbook._build_setting_action": VerifiedRemedy(1, _RUNBOOK),
     "runbook._iter_rejoin_actions": VerifiedRemedy(1, _RUNBOOK),

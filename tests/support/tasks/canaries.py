@@ -27,8 +27,8 @@ async def run_until_approval_needed(lab: SimulationLab, task: Task) -> Task:
     return task
 
 
-async def start_canary_upgrade(lab: SimulationLab, strategy: Strategy = Strategy.IN_PLACE) -> Task:
-    return await run_until_approval_needed(lab, await lab.submit_upgrade(strategy, policy=CANARY))
+async def start_canary_upgrade(lab: SimulationLab, strategy: Strategy = Strategy.IN_PLACE, **options) -> Task:
+    return await run_until_approval_needed(lab, await lab.submit_upgrade(strategy, policy=CANARY, **options))
 
 
 async def abort_and_keep_canary(lab: SimulationLab, upgrade: Task) -> Task:

@@ -26,7 +26,7 @@ async def test_opensearch_privileges_are_checked_only_if_secured_and_repository_
         assert (await add_missing_privileges(stage.restorer, observation)).missing_privileges == ()
 
 
-@pytest.mark.parametrize(("reference", "missing"), [("elasticsearch:8.19.21", 3), ("elasticsearch:9.2.4", 0)])
+@pytest.mark.parametrize(("reference", "missing"), [("elasticsearch:8.19.21", 4), ("elasticsearch:9.2.4", 0)])
 async def test_elasticsearch_reports_missing_privileges_only_if_secured(reference: str, missing: int) -> None:
     observation = make_observation(
         nodes=(replace(make_observed_node(NAMES[0]), engine=EngineKind.ELASTICSEARCH),), repositories=REPOSITORIES

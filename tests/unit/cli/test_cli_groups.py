@@ -30,7 +30,7 @@ def list_tasks(shardlift, name: str) -> list[dict]:
 
 
 def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -> None:
-    code, group, err = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
+    code, group, err = two("upgrade", "staging", "prod", *TO, "--watch", "--json")
     assert (code, group["status"], err.count(NO_SERVER_NOTICE)) == (0, "SUCCESS", 1)
     assert group["summary"]["sentence"] == wording
     assert [(entry["name"], entry["route"]["snapshot"]) for entry in group["clusters"]] == [
@@ -40,7 +40,7 @@ def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -
     assert list_tasks(two, "staging")[0]["ended_at"] <= list_tasks(two, "prod")[0]["created_at"]
     for cluster in group["clusters"]:
         (snapshot,) = two("snapshot", "list", cluster["name"], "--json")[1]["snapshots"]
-        assert snapshot["name"] == f"before-{cluster['route']['route_id'][:8]}"
+        assert (snapshot["state"], snapshot["version"]) == ("SUCCESS", "2.19.4")
     records = [record for record in two("audit", "list", "--json")[1]["records"] if record["action"] == "route.begin"]
     assert [record["cluster_id"] for record in reversed(records)] == [
         entry["cluster_id"] for entry in group["clusters"]
@@ -89,8 +89,8 @@ def test_check_report_includes_window_gates_and_canary(two, tmp_path: Path, word
 def test_snapshot_option_satisfies_backup_check(two) -> None:
     assert two("check", "prod", *TO, "--backup-check")[0] == 3
     assert two("check", "prod", *TO, "--backup-check", "--snapshot")[0] == 0
-    code, path, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json", submit_only=True)
-    assert (code, path["snapshot"], path["hop"]) == (0, True, 0)
+    code, task, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json", submit_only=True)
+    assert (code, task["snapshot"]) == (0, True)
     assert two("upgrade", "staging", "prod", *TO)[0] == 5
-    code, path, _ = two("route", "watch", "prod", "--json")
-    assert (code, path["status"]) == (0, "SUCCESS")
+    code, task, _ = two("task", "watch", "prod", "--json")
+    assert (code, task["status"]) == (0, "SUCCESS")

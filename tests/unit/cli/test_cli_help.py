@@ -102,9 +102,9 @@ def test_help_and_version_have_their_usual_aliases(shardlift, alias: str, origin
     assert shardlift(*alias.split()) == (0, shardlift(*original.split())[1], "")
 
 
-def test_upgrade_help_shows_required_target_and_recommends_snapshot(help_of, leaves):
+def test_upgrade_help_shows_required_target_and_never_suggests_waiving_snapshot(help_of, leaves):
     assert "Usage: shardlift upgrade CLUSTER [CLUSTER...] --to VERSION" in help_of("upgrade")
-    assert all("--snapshot" in example for example in list_command_examples("upgrade"))
+    assert not any("--no-snapshot" in example for example in list_command_examples("upgrade"))
     groups = describe_parameters("upgrade", leaves["upgrade"])
     assert dict(groups["Options"])["--to VERSION"].endswith("Required.")
     assert {"--if-needed", "--yes"} <= dict(groups["Automation"]).keys()

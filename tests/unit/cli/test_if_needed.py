@@ -62,11 +62,15 @@ ENDINGS = {
     "failed": [("fault", "add", "books", "step", "--order", "5"), ("upgrade", "books", *TO, "--watch")],
     "failed hop": [
         ("fault", "add", "books", "step", "--order", "5"),
-        ("upgrade", "books", *TO, "--snapshot", "--watch"),
+        ("upgrade", "books", *TO, "--via", "3.3.2", "--yes", "--watch"),
     ],
     "being aborted": [TO_CANARY, ("task", "abort", "books")],
     "aborted": [TO_CANARY, ("task", "abort", "books", "--watch")],
-    "aborted before its task": [("upgrade", "books", *TO, "--snapshot"), ("route", "abort", "books")],
+    "aborted before its task": [
+        ("cluster", "create", "maps", "--image", "2.19.4", "--driver", "sim"),
+        ("upgrade", "maps", "books", *TO),
+        ("route", "abort", "books"),
+    ],
     "rejected": [TO_CANARY, ("task", "reject", "books", "--watch")],
     "rolled back": [
         ("upgrade", "books", *TO, "--downtime", "--watch"),

@@ -4,6 +4,7 @@ import pytest
 
 from shardlift.cli.display.outcome import TASK_FIELDS
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
+from tests.support.clusters.state_file import backdate_indices_on_disk
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +23,15 @@ def restarted(books) -> str:
     return books("restart", "books", "--node", "2", "--watch", "--json")[1]["task_id"]
 
 
-def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted: str) -> None:
-    code, path, _ = books("upgrade", "books", *TO, "--snapshot", "--json", submit_only=True)
+@pytest.fixture
+def pending(books, fast_home) -> tuple[str, ...]:
+    """The arguments of an upgrade that starts with a rebuild, and so has no task at first."""
+    backdate_indices_on_disk(fast_home)
+    return ("upgrade", "books", *TO, "--reindex", "--yes")
+
+
+def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted: str, pending) -> None:
+    code, path, _ = books(*pending, "--json", submit_only=True)
     assert (code, path["status"], [path[name] for name in TASK_FIELDS if name != "status"]) == (
         0,
         "RUNNING",
@@ -41,8 +49,8 @@ def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted
     assert books("route", "show", "books", "--json")[1]["status"] == "SUCCESS"
 
 
-def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restarted: str) -> None:
-    assert books("upgrade", "books", *TO, "--snapshot", submit_only=True)[0] == 0
+def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restarted: str, pending) -> None:
+    assert books(*pending, submit_only=True)[0] == 0
     assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
     code, blocked, _ = books("task", "watch", "books", "--json")
     assert (code, blocked["task_id"], blocked["waits"]["kind"]) == (1, None, "hop_blocked")
@@ -54,8 +62,8 @@ def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restar
     assert books("task", "watch", "books", "--json")[1]["task_id"] == later != restarted
 
 
-def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books) -> None:
-    assert books("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--snapshot", "--yes", submit_only=True)[0] == 0
+def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books, pending) -> None:
+    assert books(*pending, "--via", "3.3.2", submit_only=True)[0] == 0
     code, error, _ = books("task", "show", "books", "--json")
     assert (code, error["commands"]) == (4, ["shardlift task watch books"])
     for hops in (1, 2):
@@ -71,7 +79,7 @@ def test_task_watch_runs_earlier_clusters_in_group_first(books) -> None:
     assert (code, task["cluster_name"], task["status"]) == (0, "maps", "SUCCESS")
 
 
-@pytest.mark.parametrize("options", [(), ("--snapshot",), ("--via", "3.3.2", "--yes"), ("maps",)])
+@pytest.mark.parametrize("options", [(), ("--no-snapshot",), ("--via", "3.3.2", "--yes"), ("maps",)])
 def test_upgrade_json_always_has_documented_fields(books, options) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0
     code, result, _ = books("upgrade", "books", *options, *TO, "--watch", "--json")

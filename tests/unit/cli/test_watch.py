@@ -332,7 +332,7 @@ def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
 def test_watch_continues_upgrade_path_after_blocker_is_fixed(shardlift, wording) -> None:
     options = ("--driver", "sim", "--image", "opensearch:1.3.20", "--data", "1MiB", "--indices", "1", "--speed", "5000")
     assert shardlift("cluster", "create", "maps", *options)[0] == 0
-    code, _, err = shardlift("upgrade", "maps", "--to", "3.4.0", "--yes", "--watch")
+    code, _, err = shardlift("upgrade", "maps", "--to", "3.4.0", "--no-snapshot", "--yes", "--watch")
     assert (code, err.count("warning"), "  shardlift reindex maps --for opensearch:3.4.0\n" in err) == (1, 1, True)
     assert next(line for line in err.splitlines() if "warning" in line) == wording
     assert shardlift("reindex", "maps", "--for", "3.4.0", "--yes")[0] == 0

@@ -199,7 +199,7 @@ def test_parse_settings_voting_and_snapshots(cluster: str) -> None:
     else:
         assert voting is not None
         assert (len(voting.config_ids), voting.excluded_names) == (1, frozenset())
-    (snapshot,) = snapshots.parse_snapshot_list(load_response(cluster, "snapshots")).values()
+    (snapshot,) = snapshots.parse_snapshots(load_response(cluster, "snapshots"), "own", has_indices=True).values()
     assert (snapshot.name, snapshot.state, set(snapshot.indices), snapshot.started_at) == (
         "s1",
         "SUCCESS",
@@ -207,7 +207,7 @@ def test_parse_settings_voting_and_snapshots(cluster: str) -> None:
         None,
     )
     assert parsers.count_running_snapshots(load_response(cluster, "running_snapshots")) == 0
-    assert (parsers.count_running_snapshots({}), snapshots.parse_snapshot_list({})) == (0, {})
+    assert (parsers.count_running_snapshots({}), snapshots.parse_snapshots({}, "own")) == (0, {})
 
 
 def test_only_required_setting_defaults_are_kept() -> None:

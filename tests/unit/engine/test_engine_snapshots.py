@@ -14,7 +14,7 @@ import pytest
 
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
-from shardlift.model import Observation, SnapshotState
+from shardlift.model import Observation
 from shardlift.planning.snapshots import summarize_snapshot_coverage
 from tests.support.clusters.engine_servers import HANG, FakeNode, FakeResponse, ReceivedRequest, serve_nodes
 from tests.support.clusters.recorded_responses import replay_responses
@@ -155,7 +155,7 @@ async def test_snapshot_with_missing_files_does_not_count_as_backup() -> None:
         True,
     )
     async with open_fake_engine(a=repository) as (engine, _):
-        assert {snapshot.state for snapshot in await engine.list_snapshots("a")} == {SnapshotState.FAILED}
+        assert await engine.fetch_snapshots("a", ["s1", "s2"]) == {}
 
 
 async def test_snapshot_details_are_batched_to_limit_url_length() -> None:

@@ -1,6 +1,5 @@
 """Tests for upgrade paths that wait for another cluster or for a snapshot. Their tasks stay RUNNING here."""
 
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -78,11 +77,12 @@ async def test_snapshot_waits_for_maintenance_window(world: ApiProject) -> None:
         world.service.upgrade_paths,
         UpgradeRequest(world.cluster.id, NEW, policy=Policy(windows=(window,))),
     )
-    await world.service.upgrades.enqueue([replace(request, snapshot=True)])
-    await world.service.create_runner(can_lease=world.cluster.id.__eq__).finish_pending_work()
+    await world.service.upgrades.enqueue([request])
+    for _ in ("job", "task"):
+        await world.service.create_runner(can_lease=world.cluster.id.__eq__).finish_pending_work()
     path = await paths.load_latest(world.cluster)
-    assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())
-    assert path.look_at - datetime.now(UTC) > timedelta(days=1)
+    assert (path.begun, await world.service.snapshots.list(world.cluster)) == (1, ())
+    assert (await world.service.load_task(path.task_id)).hold_until - datetime.now(UTC) > timedelta(days=1)
 
 
 @pytest.mark.slow

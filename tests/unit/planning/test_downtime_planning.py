@@ -81,12 +81,12 @@ def check_before_stop(inputs: RuleInput) -> set[str]:
 def test_full_cluster_restart_allows_yellow_health_but_not_red_or_running_snapshot() -> None:
     yellow = make_full_restart_input(1, health=make_health(Health.YELLOW))
     assert (list_findings(yellow), check_before_stop(yellow)) == ([], set())
-    for rule, change in (
-        ("cluster_healthy", {"health": make_health(Health.RED)}),
-        ("no_running_snapshot", {"running_snapshots": 1}),
+    for rule, at_request, change in (
+        ("cluster_healthy", BLOCK, {"health": make_health(Health.RED)}),
+        ("no_running_snapshot", Severity.WARN, {"running_snapshots": 1}),
     ):
         inputs = make_full_restart_input(1, **change)
-        assert (list_findings(inputs), check_before_stop(inputs)) == ([(rule, BLOCK)], {rule})
+        assert (list_findings(inputs), check_before_stop(inputs)) == ([(rule, at_request)], {rule})
 
 
 @pytest.mark.parametrize("names", [NAMES[:1], (*NAMES[:2], "stranger-9-1")])
@@ -117,10 +117,10 @@ def test_plan_has_single_batch_with_masters_last() -> None:
     ids=["no_host_access", "no_hard_links", "mixed_images"],
 )
 def test_upgrade_without_rollback_data_warns_and_requires_snapshot(change: dict[str, object], wording) -> None:
-    plan, _, (warning, refusal) = plan_and_forecast(make_full_restart_input(**change))
+    plan, _, (warning, refusal) = plan_and_forecast(make_full_restart_input(**change, snapshot=False))
     assert (plan, refusal.severity) == (None, BLOCK)
     assert warning.evidence == wording
-    for options in ({"snapshotted_indices": SAVED}, {"snapshot_first": True}):
+    for options in ({"snapshotted_indices": SAVED, "snapshot": False}, {}):
         plan, _, findings = plan_and_forecast(make_full_restart_input(**change, **options))
         assert plan is not None
         assert (plan.keeps, len(plan.nodes), findings) == (None, 2, (warning,))
@@ -216,7 +216,7 @@ def test_cluster_too_small_for_rolling_restart_gets_one_finding_suggesting_downt
 def list_recovery_options(inputs: RuleInput) -> list[str]:
     plan, forecast, findings = plan_and_forecast(inputs)
     facts = describe_recovery_options(
-        inputs.cluster, [CheckReport.from_findings(inputs, findings, plan, forecast)], NOW, snapshot=False
+        inputs.cluster, [CheckReport.from_findings(inputs, findings, plan, forecast)], NOW
     )
     return [fact.answer for fact in facts]
 
@@ -241,14 +241,15 @@ def test_check_lists_only_available_recovery_options(wording) -> None:
     no_package = dict.fromkeys(NAMES[1:2], replace(HOST, offered=(str(NEW.version),)))
     halfway = replace(CLUSTER, nodes=(*MIXED.nodes, CLUSTER.nodes[2]))
     (restore,) = list_recovery_options(make_rule_input())
-    assert restore == wording(name="no_snapshot")
+    assert restore == wording(name="new_snapshot")
+    assert list_recovery_options(replace(make_rule_input(), snapshot=False)) == wording(name="no_snapshot")
     assert list_recovery_options(replace(canary, cluster=halfway)) == [restore]
     assert list_recovery_options(replace(canary, strategy=Strategy.SURGE)) == [restore]
     assert list_recovery_options(canary) == wording(name="canary_can_be_rejected")
     assert list_recovery_options(replace(canary, hosts=no_package)) == wording(name="no_old_package")
     assert list_recovery_options(make_full_restart_input(snapshotted_indices=None)) == wording(name="rollback_data")
     snapshot_only = make_full_restart_input(rollback_data_problems=None, snapshotted_indices=SAVED)
-    assert list_recovery_options(snapshot_only) == wording(name="snapshot_only")
+    assert list_recovery_options(replace(snapshot_only, snapshot=False)) == wording(name="snapshot_only")
 
 
 def test_manual_instructions_stop_all_nodes_before_starting_any(wording) -> None:
@@ -294,7 +295,7 @@ async def test_eta_counts_from_first_stop_and_is_none_when_overdue(lab: Simulati
 
 @pytest.mark.lab(nodes=2)
 async def test_rollback_data_requires_support_on_all_hosts(lab: SimulationLab) -> None:
-    request = UpgradeRequest(lab.cluster.id, NEW.id, policy=DOWNTIME)
+    request = UpgradeRequest(lab.cluster.id, NEW.id, policy=DOWNTIME, snapshot=False)
     lab.world.nodes[lab.cluster.nodes[0].name].keep_problem = "no hard links"
     with pytest.raises(RefusedError) as refusal:
         await lab.service.upgrade(request)
@@ -336,7 +337,7 @@ def test_check_prints_command_for_full_cluster_restart(books: Command) -> None:
 
 def test_url_check_of_full_cluster_restart_blocks_without_recovery_option(shardlift: Command, wording) -> None:
     with serve_cluster(RestCluster([RestNode("data-0")])) as url:
-        code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--json")
+        code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--no-snapshot", "--json")
     blocking = {finding["rule"] for finding in report["findings"] if finding["severity"] == BLOCK}
     assert (code, blocking, report["downtime"]) == (3, {"way_back_exists"}, True)
     facts = {fact["label"]: fact["answer"] for fact in report["summary"]["facts"]}

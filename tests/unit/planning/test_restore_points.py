@@ -1,55 +1,129 @@
-"""The ways back of an upgrade follow what the repository holds now."""
+"""The ways back of an upgrade follow its history, and what the repositories hold now."""
 
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
-from shardlift.model import ObservedSnapshot, SnapshotState, TaskStatus
+from shardlift.model import ObservedSnapshot, SnapshotState, TaskStatus, Version
+from shardlift.model.backups import IndexLifetime
 from shardlift.model.plan import PriorSnapshots
-from shardlift.planning.restore_points import find_restore_point
+from shardlift.model.reindexing import RebuildResult
+from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.upgrade_periods import UpgradePeriod
+from shardlift.planning.restore_points import SnapshotInventory, UpgradeHistory, find_ways_back
 from tests.support.clusters.summaries import STEPS, make_cluster_state
 
 TASK = make_cluster_state(3 * STEPS, status=TaskStatus.SUCCESS).task
-TASK = replace(TASK, ended_at=TASK.created_at + timedelta(hours=1))
+START = TASK.created_at
+TASK = replace(TASK, ended_at=START + timedelta(hours=1), plan=replace(TASK.plan, backup=PriorSnapshots(("nightly",))))
+OLD, NEW = Version(2, 19, 4), Version(3, 4, 0)
+PERIOD = UpgradePeriod(OLD, NEW, 3, START + timedelta(minutes=10), TASK.ended_at)
+
+
+def get_time_s(minutes: float) -> float:
+    return (START + timedelta(minutes=minutes)).timestamp()
 
 
 def make_snapshot(name: str, minutes: int, indices=("a", "b"), **changes) -> ObservedSnapshot:
-    """Return a snapshot that has ended this many minutes after the task was created."""
-    at = TASK.created_at + timedelta(minutes=minutes)
-    return replace(ObservedSnapshot(name, SnapshotState.SUCCESS, indices, at, at, 1, 0, "2.19.4"), **changes)
+    """Return a snapshot from this many minutes after the task was created."""
+    at = START + timedelta(minutes=minutes)
+    snapshot = ObservedSnapshot(name, SnapshotState.SUCCESS, indices, at, at, 1, 0, str(OLD), name, repository="own")
+    return replace(snapshot, **changes)
 
 
-def find_point(recorded: PriorSnapshots, *snapshots: ObservedSnapshot):
-    task = replace(TASK, plan=replace(TASK.plan, backup=recorded))
-    return find_restore_point(task, {snapshot.name: snapshot for snapshot in snapshots})
+def find_ways(*snapshots, indices=("a", "b"), tasks=(TASK,), rebuilds=(), period=PERIOD, **more):
+    if not isinstance(indices, dict):
+        indices = dict.fromkeys(indices, IndexLifetime(get_time_s(-1000)))
+    inventory = SnapshotInventory(indices, snapshots, SnapshotMarks(periods=(period,)), **more)
+    return find_ways_back(UpgradeHistory(tasks, rebuilds, targets={TASK.image_id: NEW}), inventory)
 
 
-NIGHTLY, RECORDED = make_snapshot("nightly", -60), PriorSnapshots(("nightly",))
+NIGHTLY = make_snapshot("nightly", -60)
 
 
 @pytest.mark.parametrize(
     ("later", "expected"),
     [
         (make_snapshot("canary", 5), ("canary",)),
+        (make_snapshot("by-hand", -30, repository="other"), ("by-hand",)),
         (make_snapshot("canary", 5, ("a",)), ("canary", "nightly")),
-        (make_snapshot("canary", 5, required_version="3.4.0"), ("nightly",)),
+        (make_snapshot("mixed", 20), ("nightly",)),
         (make_snapshot("canary", 5, state=SnapshotState.PARTIAL), ("nightly",)),
+        (make_snapshot("canary", 5, foreign=True), ("nightly",)),
         (make_snapshot("afterward", 90), ("nightly",)),
     ],
-    ids=["complete", "of one index", "with new files", "partial", "after the upgrade"],
+    ids=["complete", "by anyone", "of one index", "with new files", "partial", "foreign", "after the upgrade"],
 )
 def test_later_snapshot_counts_only_as_far_as_the_old_version_can_restore_it(later, expected) -> None:
-    assert find_point(RECORDED, NIGHTLY, later).snapshots == expected
+    (point,) = find_ways(NIGHTLY, later).points
+    assert (point.snapshots, point.missing) == (expected, 0)
 
 
 @pytest.mark.parametrize("listed", [(), (replace(NIGHTLY, unsafe=True),)], ids=["deleted", "unsafe"])
 def test_recorded_snapshot_can_be_lost(listed) -> None:
-    point = find_point(RECORDED, *listed)
+    (point,) = find_ways(*listed).points
     assert (point.snapshots, point.lost) == ((), ("nightly",))
 
 
-@pytest.mark.parametrize(("indices", "missing"), [(("a", "b"), 0), (("a",), 1)])
-def test_snapshot_during_the_canary_covers_the_indices_that_had_none(indices, missing: int) -> None:
-    recorded = PriorSnapshots((), missing=2, missing_sample=("a", "b"))
-    assert find_point(recorded, make_snapshot("canary", 5, indices)).missing == missing
+def test_coverage_counts_every_index() -> None:
+    names = [f"index-{number}" for number in range(1000)]
+    (point,) = find_ways(make_snapshot("canary", 5, tuple(names[::2])), indices=names).points
+    assert point.missing == 500
+
+
+@pytest.mark.parametrize(("created_min", "missing"), [(5, 1), (15, 0)], ids=["before", "after"])
+def test_index_is_missing_only_if_it_is_older_than_the_point_of_no_return(created_min: int, missing: int) -> None:
+    indices = {"a": IndexLifetime(get_time_s(-1000)), "new": IndexLifetime(get_time_s(created_min))}
+    assert find_ways(NIGHTLY, indices=indices).points[0].missing == missing
+
+
+def test_way_back_remains_when_its_indices_have_been_lost() -> None:
+    assert find_ways(NIGHTLY, indices=()).points[0].snapshots == ("nightly",)
+
+
+def test_coverage_is_unknown_until_the_snapshots_that_could_matter_are_read() -> None:
+    unread = make_snapshot("weekly", -600, None)
+    ways = find_ways(make_snapshot("nightly", -60, ("a",)), unread)
+    assert ways.points[0].missing is None
+    assert [snapshot.name for snapshot in ways.needs.unread] == ["weekly"]
+
+
+def test_older_snapshots_are_not_read_once_all_indices_are_covered() -> None:
+    assert not find_ways(NIGHTLY, make_snapshot("weekly", -600, None)).needs.unread
+
+
+def test_unreadable_repository_does_not_make_a_snapshot_lost() -> None:
+    (point,) = find_ways(is_complete=False).points
+    assert (point.snapshots, point.lost, point.is_verified) == (("nightly",), (), False)
+
+
+def test_repeated_upgrade_returns_to_the_snapshot_from_before_its_first_attempt() -> None:
+    aborted = replace(TASK, id="first", status=TaskStatus.PARTIAL_FAILED, ended_at=START + timedelta(minutes=20))
+    repeated = replace(TASK, created_at=START + timedelta(minutes=30))
+    (point,) = find_ways(NIGHTLY, make_snapshot("second-attempt", 31), tasks=(aborted, repeated)).points
+    assert (point.version, point.snapshots) == (OLD, ("nightly",))
+
+
+def test_node_that_runs_the_target_already_does_not_make_it_the_old_version() -> None:
+    (first,), *others = TASK.plan.batches
+    task = replace(TASK, plan=replace(TASK.plan, batches=((replace(first, from_version=str(NEW)),), *others)))
+    assert [point.version for point in find_ways(NIGHTLY, tasks=(task,)).points] == [OLD]
+
+
+@pytest.mark.parametrize("copy", ["rebuilt-a", "a"], ids=["renamed", "in place"])
+def test_original_of_a_rebuilt_index_has_its_own_way_back(copy: str) -> None:
+    rebuilds = [RebuildResult("a", copy, created_at_s=get_time_s(-1000))]
+    snapshots = make_snapshot("first", -20, ("a",)), make_snapshot("nightly", 1, (copy,))
+    points = find_ways(*snapshots, indices={copy: IndexLifetime(get_time_s(-10))}, rebuilds=rebuilds).points
+    assert [(point.snapshots, point.is_before_rebuild) for point in points] == [
+        (("first",), True),
+        (("nightly",), False),
+    ]
+
+
+def test_hop_before_a_rebuild_needs_the_original_name() -> None:
+    rebuilds = [RebuildResult("a", "rebuilt-a", created_at_s=get_time_s(-1000))]
+    indices = {"rebuilt-a": IndexLifetime(get_time_s(70)), "b": IndexLifetime(get_time_s(-1000))}
+    point = find_ways(make_snapshot("nightly", -60, ("b",)), indices=indices, rebuilds=rebuilds).points[0]
+    assert point.missing == 1

@@ -34,9 +34,7 @@ def make_input_with_disks(*free: int | None, version: str = "2.19.4", **more: ob
         for name, free_bytes in zip(NAMES, free, strict=False)
     )
     shards = (make_shard_copy(NAMES[0], primary=True),)
-    return make_full_restart_input(
-        len(free), nodes=nodes, shards=shards, rollback_data_problems=None, snapshot_first=True, **more
-    )
+    return make_full_restart_input(len(free), nodes=nodes, shards=shards, rollback_data_problems=None, **more)
 
 
 def make_input_with_index_block(name: str, block: str, **more: object) -> RuleInput:

@@ -24,6 +24,7 @@ Interface = Mapping[str, Any]
 
 # The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
 BREAKS = {
+    "GET /api/v1/clusters/{cluster} ignores snapshot": "One hop is one task",
     **{
         f"POST /api/v1/{path} ignores upgrade_type": "Native requests reject unknown fields"
         for path in ("clusters/{cluster}/route", "clusters/{cluster}/route/checks", "groups", "groups/checks")
@@ -48,6 +49,10 @@ CHANGED_BEHAVIOR = {
     "Undocumented forms are rejected": "tests/unit/model/test_values_times.py",
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
+    "Upgrades and rebuilds take a snapshot": "tests/flows/snapshots/test_snapshot_stage.py",
+    "A late approval waits for a snapshot": "tests/flows/snapshots/test_approval_snapshot.py",
+    "One hop is one task": "tests/flows/cli/test_upgrade_story.py",
+    "Snapshots go only to the cluster's own repository": "tests/flows/cli/test_cli_repositories.py",
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
     "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
     "Evidence of lasting harm blocks": "tests/unit/planning/test_lasting_harm.py",

@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="session")]
 
 
 async def run_until_canary(world: ApiProject) -> tuple[str, list[str]]:
-    """Run an upgrade until the canary awaits approval, and return the task ID and the snapshot warnings."""
-    body = {"image": NEW, "policy": {"canary": True}}
+    """Run an upgrade without a snapshot until it awaits approval, and return the task ID and the snapshot warnings."""
+    body = {"image": NEW, "policy": {"canary": True}, "snapshot": False}
     started = (await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/upgrade", body=body)).json()
     service, task = world.service, await world.service.load_task(started["task_id"])
     async with run_loops(
@@ -45,7 +45,7 @@ async def test_approval_without_snapshot_requires_confirmation(world: ApiProject
 
 async def test_approval_with_snapshot_needs_no_confirmation(world: ApiProject) -> None:
     await world.service.snapshots.create(world.cluster, "before")
-    while (await world.service.snapshots.find(world.cluster, "before")).observed.ended_at is None:
+    while (await world.service.snapshots.load(world.cluster, "before")).observed.ended_at is None:
         await world.service.clock.sleep(0.02)
     task_id, warnings = await run_until_canary(world)
     browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"
@@ -91,4 +91,4 @@ async def test_web_ui_offers_and_takes_snapshot_while_canary_waits(world: ApiPro
     assert f'href="{snapshots}">Take a snapshot' in (await browser.get(url)).text
     assert f'href="{snapshots}">Take a snapshot' in (await browser.get(f"{url}/approve")).text
     assert (await browser.submit_form(snapshots, name="last")).status_code == 303
-    assert await world.service.snapshots.find(world.cluster, "last") is not None
+    assert await world.service.snapshots.load(world.cluster, "last") is not None

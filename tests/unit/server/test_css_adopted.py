@@ -141,20 +141,21 @@ async def test_queuing_upgrade_with_snapshot_requires_repository(
     world: ApiProject, nodes: AdoptableCluster, wording
 ) -> None:
     upgrades = world.service.upgrades
-    request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True), snapshot=True)
+    request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))
     with pytest.raises(RefusedError) as refused:
-        await upgrades.enqueue([request])
-    (finding,) = refused.value.findings
+        await upgrades.start_group([request])
+    (finding,) = [finding for finding in refused.value.findings if finding.rule == "snapshot_possible"]
     assert finding.evidence == wording
     nodes.repositories = {"shardlift": []}
-    await upgrades.enqueue([request])
-    assert nodes.repositories == {"shardlift": []}, "the request is queued"
+    report = await world.service.check(request)
+    assert (report.repository, "snapshot_possible" in report.rules_held) == ("shardlift", True)
 
 
 @pytest.mark.slow
 async def test_external_snapshots_do_not_count_toward_limit(world: ApiProject, nodes: AdoptableCluster) -> None:
     """Lifecycle policies keep a snapshot per mounted index. Creating a snapshot must not read their details."""
     nodes.repositories = {"s3": [{"snapshot": f"ilm-{at}", "state": "SUCCESS", "indices": []} for at in range(500)]}
+    await world.service.snapshots.store_repository_choice(world.cluster, "s3")
     (await world.call("POST", world.get_cluster_path("/index_snapshot"), body={"name": "before"})).raise_for_status()
     assert not [path for path in nodes.requested_paths if "ilm-" in path]
 

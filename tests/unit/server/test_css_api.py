@@ -150,6 +150,8 @@ async def test_backup_check_is_skipped_only_if_explicitly_disabled(world: ApiPro
         "POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, indices_backup_check="false")
     )
     assert response.status_code == 200
+    (task,) = (await world.service.list_tasks(world.cluster.id)).items
+    assert task.plan.snapshot is None, "it also waives the snapshot"
 
 
 async def test_check_load_is_alias_for_cluster_load_check(world: ApiProject) -> None:

@@ -40,7 +40,7 @@ async def test_upgrade_path_is_checked_started_and_aborted(fast_home: Path, via:
 
         assert (await call_api("GET", status=404))["error"] == "not_found"
         named = f'"via": ["{via[0]}"],' if via else ""
-        payload = f'{{{named} "image": "opensearch:2.19.4", "strategy": "in_place"}}'.encode()
+        payload = f'{{{named} "image": "opensearch:2.19.4", "strategy": "in_place", "snapshot": false}}'.encode()
         report = await call_api("POST", "/checks", payload)
         targets = [*(via or ["opensearch:1.3.20"]), "opensearch:2.19.4"]
         assert [hop["to"] for hop in report["hops"]] == targets
@@ -55,6 +55,7 @@ async def test_upgrade_path_is_checked_started_and_aborted(fast_home: Path, via:
             (targets[1], "WAITING"),
         ]
         assert len(started.pop("snapshot_warnings")) == 1
+        assert started.pop("findings") == []
         assert await call_api("GET") == started
         assert (await call_api("POST", "", payload, 409))["error"] == "busy"
         assert (await call_api("POST", "/resume"))["status"] == "RUNNING"

@@ -29,7 +29,7 @@ async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject
         assert task.status is TaskStatus.RUNNING, task.fail_message
         task = await service.wait_for_task_change(task.id, task.revision, 60)
     page = (await browser.get(f"/tasks/{task.id}")).text
-    assert (f'href="/tasks/{task.id}/approve"' in page, f'action="/tasks/{task.id}/do/reject"' in page) == (True, True)
+    assert [f'action="/tasks/{task.id}/do/{action}"' in page for action in ("approve", "reject")] == [True, True]
     response = await browser.submit_form(f"/tasks/{task.id}/do/reject")
     await working
     await runner.finish_pending_work()

@@ -68,7 +68,14 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
         lambda _, rules: rules.ignore_rules == (_RULE,),
     ),
     "via": Option(("--via", _VIA), {"via": [_VIA]}, None, lambda _, rules: rules.image.reference == _VIA),
-    "snapshot": Option(("--snapshot",), {"snapshot": True}, {"snapshot": "yes"}, lambda _, rules: rules.snapshot_first),
+    "snapshot": Option(
+        ("--no-snapshot",), {"snapshot": False}, {"no_snapshot": "yes"}, lambda _, rules: rules.snapshot is False,
+        css={"indices_backup_check": False},
+    ),
+    "repository": Option(
+        ("--repository", "shardlift"), {"repository": "shardlift"}, {"repository": "shardlift"},
+        lambda _, rules: rules.repository == "shardlift",
+    ),
     "reindex": Option(("--reindex",), {"reindex": True}, None, only_starts=True),
     "system_indices": Option(
         ("--system-indices", "--reindex"), {"system_indices": True, "reindex": True}, None, only_starts=True
@@ -244,7 +251,11 @@ async def test_no_option_is_silently_ignored(
         checked.clear()
         is_reported = await send(caller, option, *arguments)
         jobs = await JobStore(world.service.store.database).list_for_cluster(caller.cluster.id, JobKind.UPGRADE)
-        if is_option_applied(name, option, checked, jobs, world):
+        if name == "repository" and jobs:  # the cluster stores it, so that a later choice applies to the job too
+            is_applied = (await world.service.load_cluster(caller.cluster.id)).snapshots.bucket == "shardlift"
+        else:
+            is_applied = is_option_applied(name, option, checked, jobs, world)
+        if is_applied:
             applied.append(name)
         elif is_reported is False:
             ignored.append(name)

@@ -126,14 +126,12 @@ async def test_group_cannot_span_projects(world: ApiProject, wording) -> None:
     await world.service.upgrade_paths.abort(other.cluster)
 
 
-async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
-    world: ApiProject, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("shardlift.snapshots.starter._SNAPSHOTS_MAX", 0)
-    url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True}
+async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(world: ApiProject) -> None:
+    url, body = "/api/v1/clusters/books", {"image": NEW, "repository": "missing"}
     group = body | {"clusters": ["books"]}
     requests = (
         (f"{url}/checks", body, 200),
+        (f"{url}/upgrade", body, 412),
         (f"{url}/route", body, 412),
         ("/api/v1/groups", group, 412),
     )
@@ -142,7 +140,6 @@ async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
         blocks = [finding["rule"] for finding in response.json()["findings"] if finding["severity"] == "block"]
         assert (response.status_code, blocks) == (status, ["snapshot_possible"]), path
     assert (await world.call("POST", f"{url}/route/checks", body=body, token=True)).json()["ok"] is False
-    assert (await world.call("POST", f"{url}/upgrade", body=body, token=True)).status_code == 400
     assert (
         await world.service.upgrade_paths.list_for_cluster(world.cluster),
         await world.service.load_latest_tasks([world.cluster.id]),

@@ -299,7 +299,7 @@ async def test_job_becomes_due_when_its_predecessor_ends(lab: SimulationLab) -> 
 async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
     policy = Policy(canary=True, windows=(Window.parse("mon 01:00-02:00"),), by_hand=True)
     options = {"agency": "a", "upgrade_type": "cross", "batch_size": 2, "policy": policy, "rehearse": False}
-    options |= {"ignore_rules": ("known_faults",), "accepted_findings": ("0123",)}
+    options |= {"ignore_rules": ("known_faults",), "accepted_findings": ("0123",), "repository": "backups"}
     flags = dict.fromkeys((*RULE_FLAGS, "needs_batches", "snapshot", "reindex", "system_indices"), True)
     request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, **options, **flags)
     unset = [field.name for field in fields(request) if getattr(request, field.name) == field.default]
@@ -313,7 +313,6 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
         "image",
         "upgrade_type",
         "via",
-        "snapshot",
         "reindex",
         "system_indices",
     }

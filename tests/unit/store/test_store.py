@@ -213,7 +213,7 @@ async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLa
 async def test_snapshot_settings_and_notes_are_persisted(lab: SimulationLab) -> None:
     store, cluster_id, now = SnapshotStore(lab.service.store.database), lab.cluster.id, lab.clock.now()
     await store.write_settings(cluster_id, SnapshotSettings(automatic=True), now)
-    await store.enable(cluster_id)
+    await store.update_settings(cluster_id, enabled=True)
     await store.advance_schedule(cluster_id, now + timedelta(days=1))
     (schedule,) = await store.list_schedules()
     assert (schedule.cluster_id, schedule.until) == (cluster_id, now + timedelta(days=1))

@@ -1,9 +1,10 @@
-"""Tests for the stored formats that migration 0033 converts, and that no recorded state directory contains."""
+"""Tests for the stored formats that migrations 0033 and 0034 convert, and that no recorded state directory contains."""
 
 import json
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,11 @@ import pytest
 from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import Task, Wait, WaitKind
+from shardlift.model.plan import PriorSnapshots
+from shardlift.model.snapshot_request import Occasion
 from shardlift.model.stages import Stage
 from shardlift.store.jobs import JobStore
+from shardlift.store.snapshot_requests import SnapshotRequests
 from tests.support.databases.old_state_dirs import unpack_state_dir
 
 pytestmark = pytest.mark.slow
@@ -145,3 +149,21 @@ async def test_only_outdated_sessions_are_deleted(fast_home: Path) -> None:
     async with open_home_service(Settings(home=fast_home)) as service:
         kept = await service.store.database.lookup("SELECT token_sha256 FROM session ORDER BY 1", {})
     assert kept == [("kept account",), ("kept guest",), ("kept key",)]
+
+
+async def test_snapshots_of_a_task_are_kept(fast_home: Path) -> None:
+    prior = {"snapshots": ["nightly"], "ended_at": "2026-01-05T01:00:00Z", "missing": 2, "missing_sample": ["a"]}
+    with edit_recorded_database(fast_home) as database:
+        database.execute("UPDATE task SET plan = json_set(plan, '$.backup', json(?))", (json.dumps(prior),))
+        query = "SELECT task.id, cluster_id FROM task JOIN cluster ON cluster.id = cluster_id WHERE name = 'drain'"
+        task_id, cluster_id = database.execute(query).fetchone()
+        database.execute(
+            "INSERT INTO snapshot_request (id, task_id, created_at, name, description, indices, state, repository, "
+            "skipped) VALUES ('r1', ?, '2026-01-05 02:00:00', 'last', '', '', 'closed', 's3', '[]')",
+            (task_id,),
+        )
+    task = await load_migrated_task(fast_home)
+    assert task.plan.backup == PriorSnapshots(("nightly",), datetime(2026, 1, 5, 1, tzinfo=UTC), 2)
+    async with open_home_service(Settings(home=fast_home)) as service:
+        (request,) = await SnapshotRequests(service.store.database, cluster_id).list_all(task_id)
+    assert (request.name, request.repository, request.occasion) == ("last", "s3", Occasion.OPERATOR)

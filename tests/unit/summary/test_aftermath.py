@@ -17,7 +17,7 @@ from shardlift.model import (
 from shardlift.model.finding import FindingTopic
 from shardlift.model.plan import PriorSnapshots
 from shardlift.planning.paths.version_advice import defer_advice
-from shardlift.planning.restore_points import find_restore_point
+from shardlift.planning.restore_points import UpgradeHistory, find_ways_back
 from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from tests.support.clusters.samples import IMAGE
@@ -31,7 +31,7 @@ def test_successful_upgrade_repeats_its_snapshot_and_the_remaining_request() -> 
     backup = PriorSnapshots(("nightly",), state.now - timedelta(hours=3))
     plan = replace(state.task.plan, findings=(replace(finding, afterward=f"send {request}"),), backup=backup)
     state = replace(state, task=replace(state.task, plan=plan))
-    upgrade = WholeUpgrade([state.task], [], [find_restore_point(state.task, None)])
+    upgrade = WholeUpgrade([state.task], [], find_ways_back(UpgradeHistory([state.task]), None).points)
     summary = add_aftermath(summarize_sample_task(state), state, upgrade)
     assert [step.commands for step in summary.afterward] == [(request,)]
     assert all(part in render_plain_text(summary.last_resort.text) for part in ("nightly", "3 hours old"))

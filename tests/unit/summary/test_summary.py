@@ -52,7 +52,7 @@ def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
     lines = books("task", "show", task["task_id"])[1].splitlines()
     assert (lines[0][0], ONE in lines[0], "Unrecognized VM option" in lines[0]) == ("✗", True, True)
     assert lines[0] == wording
-    assert lines[-1] == "     shardlift task retry books"
+    assert lines[-4:-1] == ["     shardlift task retry books", "", "The way back:"]
     assert [line.split()[1] for line in lines if line.startswith(("  ✓", "  ✗", "  ·"))] == [*chain(*task["batches"])]
     done = task["nodes_completed"]
     assert sum(line.startswith("    ✓ ") for line in lines) == SubStep.NODE_START, (
@@ -62,7 +62,7 @@ def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
     assert (everything.count("    ✓ "), "SIGTERM" in everything) == (done * STEPS + SubStep.NODE_START, True)
     ended = books("task", "abort", "books")[1]
     assert ended.splitlines()[0] == wording
-    assert ended.endswith("shardlift check books --to opensearch:3.4.0\n")
+    assert ended.partition("\nSnapshots:")[0].endswith("shardlift check books --to opensearch:3.4.0\n")
     assert any(ONE in line and "Unrecognized VM option" in line for line in books("status")[1].splitlines())
 
 

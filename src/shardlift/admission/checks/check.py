@@ -145,7 +145,8 @@ async def _observe_and_plan(
         # In clusters that Shardlift did not create, only the engine can read password-protected certificates.
         readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
         observation = await _observe_cluster(engine, cluster, backend.get_clock(cluster, clock), readiness=readiness)
-        if intent.kind is TaskKind.UPGRADING and not get_cluster_type(cluster.driver).is_provisioned:
+        is_adopted = not get_cluster_type(cluster.driver).is_provisioned
+        if intent.kind is TaskKind.UPGRADING and is_adopted and not intent.is_runbook:
             observation = await add_missing_privileges(engine, observation)
         intent = replace(
             intent, down_nodes=frozenset(node.name for node in cluster.nodes).difference(observation.members)
@@ -180,7 +181,7 @@ async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, inte
     If the host inspection is deferred (`defers_host_checks`), only problems that the settings reveal are reported.
     """
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.is_operator_managed
-    if not (wanted and isinstance(hosts, RollbackDriver)):
+    if not (wanted and isinstance(hosts, RollbackDriver)) or intent.is_runbook:
         return None
     storage = find_storage_problems(rule_input.observation)
     if rule_input.defers_host_checks:
@@ -222,10 +223,8 @@ async def build_rule_input(
     observation: Observation, hosts: Hosts | None, cluster: Cluster, image: Image, intent: Intent
 ) -> RuleInput:
     """Build the input for the rules. `hosts` is None for a cluster that is only known by its URL."""
-    options = extract_options(intent, RuleOptions)
-    options["backup_check"] = intent.backup_check and not intent.snapshot_first
     return RuleInput(
-        **options,
+        **extract_options(intent, RuleOptions),
         observation=observation,
         cluster=cluster,
         image=image,
@@ -241,7 +240,6 @@ async def build_rule_input(
         has_operator_installation=intent.policy.is_operator_managed or not isinstance(hosts, Provisioner),
         reboots=intent.policy.reboot,
         downtime=intent.policy.downtime,
-        snapshot_first=intent.snapshot_first,
         rebuilds_first=intent.rebuilds_first,
         node_downtime_s=intent.node_downtime_s,
         failed_comparisons=intent.failed_comparisons,

@@ -66,8 +66,8 @@ async def _add_policy_status(engine: Engine, observation: Observation) -> Observ
 async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:
     """Return the observation with `missing_privileges` set to the account's missing privileges.
 
-    This covers the privileges for a rollback or a snapshot restore. They are needed only if the cluster has a snapshot
-    repository.
+    This covers the privileges for a snapshot, a restore and a rollback. They are needed only if the cluster has a
+    snapshot repository.
     """
     has_plugin = any(plugin.name in _SECURITY_PLUGINS for node in observation.nodes for plugin in node.plugins)
     if not observation.repositories or not (

@@ -20,6 +20,7 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuilds
 from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS
 from shardlift.planning.reindex.plan import list_incompatible_indices, list_indices_without_snapshot
+from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.registry import check_impossible_target
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.stack import warn_about_kibana_between_hops
@@ -150,6 +151,6 @@ async def _get_download_size(hosts: Hosts | None, image: Image) -> int:
 def _list_indices_without_backup(rebuild: Sequence[str], rule_input: RuleInput) -> tuple[str, ...] | None:
     return (
         ()
-        if rule_input.snapshot_first or not rebuild
+        if not rebuild or plan_snapshot(rule_input)
         else list_indices_without_snapshot(rebuild, rule_input.observation)
     )

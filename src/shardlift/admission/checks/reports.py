@@ -6,6 +6,7 @@ from shardlift.model import Finding, Forecast, Plan, PlannedHop, Rebuild, Severi
 from shardlift.model.finding import FindingTag
 from shardlift.planning.paths.versions import find_breaking_changes_url
 from shardlift.planning.recovery_method import RecoveryMethod, choose_recovery_method
+from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.hosts import target_differs
 from shardlift.planning.rules.registry import list_passed_rules
 from shardlift.planning.rules.rule_input import RuleInput
@@ -37,6 +38,7 @@ class CheckReport:
     `elected_master`: the elected master's node name.
     `downtime`: whether all nodes would stop at the same time.
     `recovery_method`: the preferred recovery method for the upgrade.
+    `repository`: where the upgrade takes its snapshots, or empty if it takes none.
     `with_downtime`: the report for a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
@@ -54,6 +56,7 @@ class CheckReport:
     downtime: bool = False
     recovery_method: RecoveryMethod = RecoveryMethod.SNAPSHOT
     with_downtime: CheckReport | None = None
+    repository: str = ""
 
     @classmethod
     def from_findings(
@@ -76,6 +79,7 @@ class CheckReport:
             elected_master=observation.elected_master,
             downtime=rule_input.downtime,
             recovery_method=choose_recovery_method(rule_input, findings, forecast),
+            repository=snapshot.repository if (snapshot := plan_snapshot(rule_input)) else "",
         )
         return replace(report, read_first=None) if report.is_impossible else report
 
@@ -112,7 +116,6 @@ class HopReport:
     `download_bytes`: the size of the image, or 0 if it is already downloaded.
     `not_in_snapshot`: the indices to rebuild that have no backup; None if unknown.
     `rebuilds`: the rebuilds that Shardlift would perform before the hop.
-    `can_snapshot`: the request allows rebuilds, one of them may have no backup, and a snapshot is possible.
     """
 
     hop: PlannedHop
@@ -120,7 +123,6 @@ class HopReport:
     download_bytes: int
     not_in_snapshot: tuple[str, ...] | None = None
     rebuilds: tuple[Rebuild, ...] = ()
-    can_snapshot: bool = False
 
     @property
     def new_names(self) -> tuple[str, ...]:

@@ -20,7 +20,6 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.prompts import is_interactive
-from shardlift.cli.display.snapshots import offer_snapshot
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.display.watch_cluster import follow_group_members
 from shardlift.cli.options.completion import complete_cluster_name
@@ -42,10 +41,6 @@ OtherClusters = Annotated[
         autocompletion=complete_cluster_name,
         show_default=False,
     ),
-]
-SnapshotFirst = Annotated[
-    bool,
-    typer.Option("--snapshot", help="Take a snapshot before each hop and each rebuild, and wait until it is complete."),
 ]
 
 
@@ -89,9 +84,6 @@ def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
         _confirm_group(preview, has_path=has_path, reindex=body["reindex"], as_json=as_json)
     elif holds:
         hold_for_warnings(session, warnings, lacks_recovery=announce_snapshot_warnings(session, preview) or has_risks)
-    for cluster in clusters:
-        if any(hop["can_snapshot"] for hop in cluster["hops"]):  # its rebuild has just been confirmed
-            offer_snapshot(client, cluster["name"])
 
 
 def _announce_preview_warnings(session: Session, preview: api.GroupCheckDocument) -> list[Mapping[str, Any]]:

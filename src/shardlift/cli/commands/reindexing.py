@@ -1,23 +1,22 @@
 """The `shardlift reindex` command."""
 
+import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from shardlift.cli.connection.session import get_api_client, get_cli_session
-from shardlift.cli.display.findings import add_findings, add_remedy
+from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_notice, print_table
 from shardlift.cli.display.prompts import require_confirmation
-from shardlift.cli.display.snapshots import offer_snapshot
-from shardlift.cli.options.common import ClusterRef, SystemIndices
+from shardlift.cli.options.common import ClusterRef, Repository, SystemIndices
 from shardlift.errors import RefusedError
 from shardlift.messages.formatting import format_names, format_size
-from shardlift.messages.quoting import command
+from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_rollovers
-from shardlift.messages.remedy import advise
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
@@ -34,31 +33,32 @@ def reindex(
         str, typer.Option("--for", help="Image that must be able to open all indices, such as `elasticsearch:9.2.4`.")
     ],
     system_indices: SystemIndices = False,
+    no_snapshot: Annotated[
+        bool, typer.Option("--no-snapshot", help="Rebuild without taking a snapshot first.")
+    ] = False,
+    repository: Repository = "",
     check: Annotated[bool, typer.Option("--check", help="Only show what would happen.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Start without prompting for confirmation.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Rebuild the indices that a newer version cannot open. Ctrl-C stops the rebuild and allows writes again.
+    """Take a snapshot, and rebuild the indices that a newer version cannot open. Ctrl-C allows writes again.
 
     The new indices have the same documents, mappings, settings and aliases. Their names have the prefix `rebuilt-`, and
     the old names become aliases for them. System indices keep their names.
     """
     client = get_api_client(context)
-    body = {"image": image, "system_indices": system_indices}
+    body = {"image": image, "system_indices": system_indices, "snapshot": not no_snapshot, "repository": repository}
     plan = client.post("clusters", cluster, "reindex", "checks", body=body)
     if not as_json:
-        _print_reindex_plan(plan, cluster, image)
+        _print_reindex_plan(plan, image)
     if any(rebuild["new"] == rebuild["index"] for rebuild in plan["rebuilds"]):
         print_notice(STOP_DASHBOARDS)
     results = None
-    if plan["rebuilds"] and not check:
+    if plan["rebuilds"] and not (check or plan["snapshot_blocker"]):
         if not yes:
-            rerun = (
-                command("shardlift reindex {} --for {} --yes", cluster, image) + " --system-indices" * system_indices
-            )
-            _confirm_rebuilds(plan, rerun)
-            if plan["can_snapshot"]:
-                offer_snapshot(client, cluster)
+            rerun = command("shardlift reindex {} --for {} --yes", cluster, image)
+            rerun += " --system-indices" * system_indices + " --no-snapshot" * no_snapshot
+            _confirm_rebuilds(plan, f"{rerun} --repository {shlex.quote(repository)}" if repository else rerun)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
             operation = wait_for_operation_or_abort(
@@ -74,7 +74,7 @@ def reindex(
         print_json(plan | {"done": results is not None, "results": results or []})
     elif results is not None:
         _print_results(results, cluster, image)
-    if plan["findings"]:
+    if plan["findings"] or plan["snapshot_blocker"]:
         raise typer.Exit(RefusedError.exit_code)
 
 
@@ -100,7 +100,7 @@ def _print_results(results: Sequence[api.RebuildResultDocument], cluster: str, i
     output.print()
 
 
-def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str) -> None:
+def _print_reindex_plan(plan: api.ReindexPlanDocument, image: str) -> None:
     rows = [
         (
             rebuild["index"],
@@ -117,7 +117,10 @@ def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str)
         output.add_blank_line().text(describe_rollovers(rollovers))
     if any(rebuild["new"] not in {None, rebuild["index"]} for rebuild in plan["rebuilds"]):
         output.add_blank_line().text(UPDATE_DELETION_JOBS)
-    if plan["rebuilds"] and (warning := describe_missing_snapshots(plan["not_in_snapshot"])):
-        remedy = advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster)
-        add_remedy(output.add_blank_line().text(warning), remedy, remedy.commands, indent=0)
-    add_findings(output, [*plan["findings"], *plan["warnings"]]).print()
+    if plan["repository"]:
+        output.add_blank_line().text(
+            f"Shardlift first takes a snapshot, in repository {quote_name(plan['repository'])}."
+        )
+    elif plan["rebuilds"] and (warning := describe_missing_snapshots(plan["not_in_snapshot"])):
+        output.add_blank_line().text(warning)
+    add_findings(output, [*filter(None, [plan["snapshot_blocker"]]), *plan["findings"], *plan["warnings"]]).print()

@@ -28,7 +28,7 @@ from shardlift.cli.display.snapshots import (
     wait_for_snapshot,
 )
 from shardlift.cli.display.termination import InterruptedCommandError
-from shardlift.cli.options.common import ClusterRef
+from shardlift.cli.options.common import ClusterRef, Repository
 from shardlift.cli.options.completion import complete_snapshot_name
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
@@ -54,6 +54,7 @@ def create(
     name: Annotated[str | None, typer.Option(help="Snapshot name. Defaults to a name with the current time.")] = None,
     indices: Annotated[str, typer.Option(help="Indices, such as books,logs-*. Defaults to all.")] = "",
     description: Annotated[str, typer.Option(help="Description, up to 256 characters.")] = "",
+    repository: Repository = "",
     no_wait: Annotated[
         bool, typer.Option("--no-wait", help="Return without waiting for the snapshot to finish.")
     ] = False,
@@ -65,7 +66,7 @@ def create(
     canary waits for approval, and exits with code 1 if the old version turns out to be unable to restore the snapshot.
     """
     client = get_api_client(context)
-    started = start_snapshot(client, cluster, name, description=description, indices=indices)
+    started = start_snapshot(client, cluster, name, description=description, indices=indices, repository=repository)
     snapshot = started if no_wait else wait_for_snapshot(client, cluster, started)
     if as_json:
         print_json(snapshot)
@@ -77,7 +78,7 @@ def create(
 
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """List a cluster's snapshots, newest first, and the status of its restores."""
+    """List the snapshots in all repositories of a cluster, newest first, and the status of its restores."""
     client = get_api_client(context)
     restores = None
     response = client.get("clusters", cluster, "snapshots")
@@ -85,6 +86,8 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
         restores = client.get("clusters", cluster, "restores")["restores"]
     except ShardliftError as error:  # the snapshots are still useful
         print_notice(f"the status of restores is unknown: {error.message}")
+    for repository, problem in response["errors"].items():
+        print_notice(f"warning: repository {quote_name(repository)} could not be read: {problem}")
     if as_json:
         print_json(response | {"restores": restores})
         return
@@ -93,13 +96,16 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
             snapshot["name"],
             format_timestamp(snapshot["started_at"]),
             snapshot["version"],
-            len(snapshot["indices"]),
+            None if snapshot["indices"] is None else len(snapshot["indices"]),
+            snapshot["repository"],
             format_snapshot_state(snapshot),
         )
         for snapshot in response["snapshots"]
     ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
-    print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
+    print_table(
+        ["NAME", "STARTED", "VERSION", "INDICES", "REPOSITORY", "STATE"], rows, empty=empty, drop=("INDICES", "VERSION")
+    )
     if any(map(needs_new_version, response["snapshots"])):
         OutputBuffer(make_stdout_console()).text(
             'A snapshot marked "needs" cannot be used for a rollback to an earlier version:'
@@ -125,6 +131,10 @@ def restore(
         bool, typer.Option("--global-state", help="Replace cluster settings, templates, pipelines and scripts.")
     ] = False,
     feature_states: Annotated[str, typer.Option(help="Elasticsearch feature states to replace, such as kibana.")] = "",
+    repository: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="Repository for the safety snapshot and later ones, if that is ambiguous."),
+    ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Replace without prompting for confirmation.")] = False,
     no_wait: Annotated[
         bool, typer.Option("--no-wait", help="Return without waiting for the restore to finish.")
@@ -138,7 +148,7 @@ def restore(
     client = get_api_client(context)
     path: _RestorePath = ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
-    body: Document = {"into": into, "indices": indices, "rename": rename, **options}
+    body: Document = {"into": into, "indices": indices, "rename": rename, "repository": repository, **options}
     try:
         started = client.post(*path, body=body)
     except UsageError as error:

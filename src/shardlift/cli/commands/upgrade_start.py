@@ -1,7 +1,6 @@
 """The steps of `shardlift upgrade` for one cluster: preview, hold or confirm, start, and watch.
 
-What the operator sees depends on what the upgrade does: one hop, a rebuild before it, or several hops. A snapshot
-changes only the endpoint that starts it.
+What the operator sees depends on what the upgrade does: one hop, a rebuild before it, or several hops.
 """
 
 from functools import partial
@@ -28,7 +27,6 @@ from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import print_json, print_notice
 from shardlift.cli.display.prompts import is_interactive
-from shardlift.cli.display.snapshots import offer_snapshot
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
@@ -58,9 +56,9 @@ def upgrade_cluster(
     else:
         first_image = _preview_and_confirm(session, ref, body, yes=yes, as_json=as_json)["hops"][0]["image_id"]
     pull_upgrade_image(client, ref, first_image)
-    if kind is UpgradeKind.TASK and not body["snapshot"]:
+    if kind is UpgradeKind.TASK:
         return _start_task(session, ref, body, watch=watch, as_json=as_json)
-    path = _start_path(session, ref, body, is_queued=body["snapshot"] or kind is UpgradeKind.GROUP)
+    path = _start_path(session, ref, body)
     if watch:
         outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
         if not as_json:
@@ -73,7 +71,7 @@ def upgrade_cluster(
 
 
 def resolve_upgrade_kind(client: NativeApiClient, ref: str, body: Document) -> UpgradeKind:
-    """Query the server for the kind that the upgrade has without a snapshot. GROUP is one hop after a rebuild."""
+    """Query the server for the kind of the upgrade."""
     options = {"has_via": bool(body["via"]), "reindex": bool(body.get("reindex"))}
     kind = client.get("clusters", ref, states=False, to=body["image"], **options)["upgrade_kind"]
     assert kind is not None, "the request has a target"
@@ -151,8 +149,6 @@ def _preview_and_confirm(
     announce_recovery_warnings(session, [hops[0]["plan"]], body["policy"])
     if not yes:
         _confirm_upgrade(ref, body, report, as_json=as_json)
-        if any(hop["can_snapshot"] for hop in hops):
-            offer_snapshot(client, ref)
     return report
 
 
@@ -190,17 +186,11 @@ def _start_task(session: Session, ref: str, body: Document, *, watch: bool, as_j
     return show_started_task(session, task, as_json=as_json, new=True)
 
 
-def _start_path(session: Session, ref: str, body: Document, *, is_queued: bool) -> api.UpgradePathDocument:
-    """Start an upgrade path. One that `is_queued` begins with a snapshot or a rebuild, and has no task yet.
-
-    That one is a group of one cluster.
-    """
-    post = partial(post_and_show_progress, session.get_client(), ref, announce=partial(announce_progress, session, ref))
-    if not is_queued:
-        path: api.StartedPathDocument = post("route", body=body)
-        announce_snapshot_warnings(session, path)
-        return path
-    group: api.StartedGroupDocument = post(body=body | {"clusters": [ref]}, resource=("groups",))
-    announce_warnings(session, group["findings"], group["clusters"][0]["name"])
-    announce_snapshot_warnings(session, group)
-    return group["clusters"][0]["route"]
+def _start_path(session: Session, ref: str, body: Document) -> api.UpgradePathDocument:
+    announce = partial(announce_progress, session, ref)
+    path: api.StartedPathDocument = post_and_show_progress(
+        session.get_client(), ref, "route", body=body, announce=announce
+    )
+    announce_warnings(session, path["findings"], ref)
+    announce_snapshot_warnings(session, path)
+    return path

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from shardlift.cli.commands.check_report import build_cluster_report, fetch_release_reference, write_report
-from shardlift.cli.commands.groups import OtherClusters, SnapshotFirst, upgrade_group
+from shardlift.cli.commands.groups import OtherClusters, upgrade_group
 from shardlift.cli.commands.idempotent_upgrade import upgrade_if_needed
 from shardlift.cli.commands.upgrade_paths import Reindex, Via, Yes
 from shardlift.cli.commands.upgrade_start import (
@@ -37,6 +37,7 @@ from shardlift.cli.options.common import (
     Gate,
     HostCommand,
     IgnoreRule,
+    Repository,
     SystemIndices,
     Verbose,
     Window,
@@ -110,9 +111,18 @@ RehearseInCheck = Annotated[
     bool | None,
     typer.Option("--rehearse/--no-rehearse", help="Also start a sandboxed copy of each node with the target version."),
 ]
-SnapshotInCheck = Annotated[
-    bool, typer.Option("--snapshot", help="Check an upgrade that starts with a snapshot. No snapshot is taken.")
+SnapshotFirst = Annotated[
+    bool | None,
+    typer.Option(
+        "--snapshot/--no-snapshot",
+        help="Take a snapshot before each irreversible step. Default; if given, --backup-check runs after the first.",
+    ),
 ]
+SnapshotInCheck = Annotated[
+    bool | None,
+    typer.Option("--snapshot/--no-snapshot", help="Check an upgrade that takes a snapshot, as by default, or none."),
+]
+RepositoryInCheck = Annotated[str, typer.Option(metavar="NAME", help="Snapshot repository to check. It is not stored.")]
 LoadCheck = Annotated[
     bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under heavy load.")
 ]
@@ -141,7 +151,8 @@ def check(
     window: Window = None,
     via: Via = None,
     downtime: Downtime = False,
-    snapshot: SnapshotInCheck = False,
+    snapshot: SnapshotInCheck = None,  # noqa: ARG001
+    repository: RepositoryInCheck = "",  # noqa: ARG001
     user: User = None,
     password_file: PasswordFile = None,
     api_key_file: ApiKeyFile = None,
@@ -163,7 +174,7 @@ def check(
     client = get_api_client(context)
     body = _build_body(context, strategy, batch_size, via, ignore_rule) | ({} if to is None else {"image": to})
     if ":" in cluster:  # names never contain a colon, and users often omit https://
-        _refuse_options_for_url(cluster, rehearse=bool(rehearse), needs_adoption=bool(snapshot or gate or window))
+        _refuse_options_for_url(cluster, rehearse=bool(rehearse), needs_adoption=bool(gate or window))
         validate_full_restart_options(Policy(canary=bool(canary), downtime=downtime))
         access = build_cluster_access(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
@@ -182,7 +193,7 @@ def check(
     policy = build_policy_body(
         canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
     )
-    body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
+    body |= {"rehearse": rehearse, "policy": policy}
     if code := _check_adopted_cluster(client, cluster, body, report, as_json=as_json):
         raise typer.Exit(code)
 
@@ -197,7 +208,7 @@ def _refuse_options_for_url(url: str, *, rehearse: bool, needs_adoption: bool) -
         )
     if needs_adoption:
         raise UsageError(
-            "--snapshot, --gate and --window require an adopted cluster",
+            "--gate and --window require an adopted cluster",
             field="cluster",
             value=url,
             remedy=advise("run `shardlift cluster adopt NAME URL`, then check NAME"),
@@ -230,9 +241,9 @@ def _build_body(
 ) -> Document:
     """Build the request fields shared by `check` and `upgrade`.
 
-    The options listed in `RULE_FLAGS` are read by name from the Typer context.
+    The options listed in `RULE_FLAGS`, and those for the snapshot, are read by name from the Typer context.
     """
-    flags = {name: context.params[name] for name in RULE_FLAGS}
+    flags = {name: context.params[name] for name in (*RULE_FLAGS, "snapshot", "repository")}
     return {"strategy": strategy, "batch_size": batch_size, "via": via or [], "ignore_rules": ignored or [], **flags}
 
 
@@ -315,7 +326,8 @@ def upgrade(
     host_command: HostCommand = None,
     reindex: Reindex = False,
     system_indices: SystemIndices = False,
-    snapshot: SnapshotFirst = False,
+    snapshot: SnapshotFirst = None,  # noqa: ARG001
+    repository: Repository = "",  # noqa: ARG001
     commands: Commands = False,
     if_needed: IfNeeded = False,
     yes: Yes = False,
@@ -325,7 +337,7 @@ def upgrade(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Run all checks, then upgrade all nodes of a cluster.
+    """Run all checks, take a snapshot, then upgrade all nodes of a cluster.
 
     If the target requires several upgrades, or with --via, this shows the upgrade path and prompts before it starts.
 
@@ -349,16 +361,15 @@ def upgrade(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = _build_body(context, strategy, batch_size, via, ignore_rule)
-    body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex, "snapshot": snapshot}
+    body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex}
     body["system_indices"] = system_indices
     if system_indices and not reindex:
         raise UsageError("--system-indices requires --reindex", remedy="add --reindex")
     refs = [cluster, *(others or ())]
     if commands:
-        if others or snapshot or via or if_needed:
+        if others or via or if_needed:
             raise UsageError(
-                "--commands prints one hop of one cluster, without a snapshot",
-                remedy="specify one cluster, and omit --snapshot, --via and --if-needed",
+                "--commands prints one hop of one cluster", remedy="specify one cluster, and omit --via and --if-needed"
             )
         _print_commands(client, cluster, body, as_json=as_json)
         return

@@ -381,6 +381,7 @@ class RunbookAnswer(TypedDict):
 class SnapshotDocument(TypedDict):
     snapshot_id: str
     name: str
+    repository: str
     state: str
     description: str
     automatic: bool
@@ -391,7 +392,7 @@ class SnapshotDocument(TypedDict):
     verification_error: str
     version: str
     required_version: str
-    indices: list[str]
+    indices: list[str] | None
     shards: int
     failed_shards: int
     started_at: str | None
@@ -400,6 +401,7 @@ class SnapshotDocument(TypedDict):
 class SnapshotPage(TypedDict):
     total: int
     snapshots: list[SnapshotDocument]
+    errors: dict[str, str]
 
 class StageDocument(TypedDict):
     name: str
@@ -791,7 +793,8 @@ class ReindexPlanDocument(TypedDict):
     findings: list[FindingDocument]
     warnings: list[FindingDocument]
     not_in_snapshot: list[str] | None
-    can_snapshot: bool
+    repository: str
+    snapshot_blocker: FindingDocument | None
 
 class RestoreDocument(TypedDict):
     snapshot: str
@@ -847,6 +850,9 @@ class TaskDocument(TypedDict):
     paused: bool
     at_rest: bool
     approved: bool
+    approval_pending: bool
+    snapshot: bool
+    repository: str
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
@@ -952,6 +958,9 @@ class AbortedTaskDocument(TypedDict):
     paused: bool
     at_rest: bool
     approved: bool
+    approval_pending: bool
+    snapshot: bool
+    repository: str
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
@@ -1077,7 +1086,6 @@ HopReportDocument = TypedDict(
         "cannot_rebuild": list[str],
         "new_names": list[str],
         "rollovers": list[str],
-        "can_snapshot": bool,
         "findings": list[FindingDocument],
         "commands": list[str],
         "finding_timings": list[Literal["before", "afterward", "information"]],
@@ -1118,6 +1126,9 @@ class ListedTask(TypedDict):
     paused: bool
     at_rest: bool
     approved: bool
+    approval_pending: bool
+    snapshot: bool
+    repository: str
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
@@ -1173,6 +1184,7 @@ class StartedPathDocument(TypedDict):
     hops: list[HopDocument]
     summary: SummaryDocument | None
     live: LiveDocument | None
+    findings: list[FindingDocument]
 
 class StartedTaskDocument(TypedDict):
     snapshot_warnings: list[str]
@@ -1203,6 +1215,9 @@ class StartedTaskDocument(TypedDict):
     paused: bool
     at_rest: bool
     approved: bool
+    approval_pending: bool
+    snapshot: bool
+    repository: str
     warnings: list[str]
     findings: list[FindingDocument]
     stages: list[str]
@@ -1371,6 +1386,16 @@ class Get(Protocol):
     def __call__(
         self, segment1: Literal["clusters"], segment2: str, segment3: Literal["snapshots"], /, **query: object
     ) -> SnapshotPage: ...
+    @overload
+    def __call__(
+        self,
+        segment1: Literal["clusters"],
+        segment2: str,
+        segment3: Literal["snapshots"],
+        segment4: str,
+        /,
+        **query: object,
+    ) -> SnapshotDocument: ...
     @overload
     def __call__(
         self, segment1: Literal["clusters"], segment2: str, segment3: Literal["spare-hosts"], /, **query: object

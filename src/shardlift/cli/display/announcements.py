@@ -11,7 +11,7 @@ from shardlift.cli.display.screen import can_redraw, print_log_line
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.model.finding import Severity
 from shardlift.model.host_report import RehearsalResult
-from shardlift.model.stages import Stage
+from shardlift.model.stages import SNAPSHOT_STAGE, Stage
 from shardlift.model.task import SCRIPT_MUST_REJECT
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ def announce_stages(session: Session, stages: Iterable[Mapping[str, Any]]) -> No
 def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> None:
     """Print what remains to be said about a task that has just started. The next hop has its own stages."""
     announce_stages(session, task["stage_results"])
-    session.shown_stages.clear()
+    session.shown_stages = {line for line in session.shown_stages if line.startswith(SNAPSHOT_STAGE)}  # never alike
     announce_warnings(session, task["findings"], cluster)
 
 

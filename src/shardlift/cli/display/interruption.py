@@ -21,7 +21,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import SubStep, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.wait import OPERATOR_WAITS
-from shardlift.summary.phase import Absence
+from shardlift.summary.phase import Absence, Phase
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -143,6 +143,12 @@ def _describe_interrupted_state(
                 return advise(
                     "no task is running{}. For the result, or to continue, run `{}`", down_note, watch_command
                 )
+            if all(map(_is_before_first_node, tasks)):
+                return advise(
+                    "the task was interrupted before it changed any node. To continue, run `{}`. To abort, run `{}`",
+                    watch_command,
+                    abort_command,
+                )
             down = f"{format_names(names)} may be down, and " if names else "no node is left stopped, but "
     return advise(
         "the task was interrupted: {}the cluster settings are still changed. To continue, run `{}`. To abort and "
@@ -151,6 +157,10 @@ def _describe_interrupted_state(
         watch_command,
         abort_command,
     )
+
+
+def _is_before_first_node(task: api.ListedTask) -> bool:
+    return task["phase"] in {Phase.PREPARES, Phase.SNAPSHOT} and not any(row["begin"] for row in task["steps"])
 
 
 def _wait_for_stopped_nodes(session: Session, cluster_id: str, hangup: HangupHandler) -> None:

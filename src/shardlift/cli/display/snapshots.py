@@ -1,17 +1,15 @@
-"""Takes a snapshot, waits for it and describes it, for `snapshot create` and for the offer before a rebuild."""
+"""Takes a snapshot, waits for it and describes it."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-import typer
-
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.output import make_stderr_console, print_notice
-from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.cli.display.output import print_notice
+from shardlift.errors import NotFoundError
 from shardlift.messages.formatting import pluralize
-from shardlift.messages.quoting import command, to_printable
+from shardlift.messages.quoting import command, quote_name
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
 
@@ -21,7 +19,8 @@ if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
 UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
-_POLL_INTERVAL_S = 1.0
+_POLL_INTERVAL_FIRST_S = 0.25
+_POLL_INTERVAL_LAST_S = 5.0
 _STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 _VERIFICATIONS: Mapping[str, str] = {
     VerificationStatus.FAILED: ", failed verification",
@@ -45,9 +44,17 @@ def start_snapshot(
 def wait_for_snapshot(client: NativeApiClient, cluster: str, snapshot: api.SnapshotDocument) -> api.SnapshotDocument:
     """Return the snapshot once it has ended."""
     skipped = snapshot.get("skipped")
+    pause_s = _POLL_INTERVAL_FIRST_S
     while snapshot["state"] == SnapshotState.RUNNING:  # the engine always finishes a snapshot
-        client.sleep(_POLL_INTERVAL_S)
-        snapshot = _get_listed_snapshot(snapshot, client.get("clusters", cluster, "snapshots")["snapshots"])
+        client.sleep(pause_s)
+        pause_s = min(1.2 * pause_s, _POLL_INTERVAL_LAST_S)
+        try:
+            snapshot = client.get("clusters", cluster, "snapshots", snapshot["name"])
+        except NotFoundError:
+            raise NotFoundError(
+                f"another client deleted snapshot {snapshot['name']} meanwhile, or a canary's rejection canceled it",
+                remedy="take a new snapshot",
+            ) from None
     if skipped:
         snapshot["skipped"] = skipped
     return snapshot
@@ -59,35 +66,12 @@ def is_no_backup(snapshot: api.SnapshotDocument) -> bool:
     return is_incomplete or bool(snapshot["unsafe"]) or _has_failed_verification(snapshot)
 
 
-def offer_snapshot(client: NativeApiClient, cluster: str) -> None:
-    """Ask whether to take a snapshot before a rebuild, and wait for it. Raises ShardliftError if it is no backup."""
-    if not typer.confirm(to_printable(f"Take a snapshot of {cluster} first?"), default=True, err=True):
-        return
-    print_notice(f"taking a snapshot of {cluster} ...")
-    snapshot = wait_for_snapshot(client, cluster, start_snapshot(client, cluster))
-    print_snapshot_result(snapshot, cluster, make_stderr_console())
-    if is_no_backup(snapshot):
-        raise ShardliftError(
-            f"the snapshot {snapshot['name']} is no backup, so no index was rebuilt",
-            remedy="fix the cause, then run the command again",
-        )
-
-
-def _get_listed_snapshot(wanted: api.SnapshotDocument, listed: list[api.SnapshotDocument]) -> api.SnapshotDocument:
-    for snapshot in listed:
-        if snapshot["snapshot_id"] == wanted["snapshot_id"]:
-            return snapshot
-    raise NotFoundError(
-        f"another client deleted snapshot {wanted['name']} meanwhile, or a canary's rejection canceled it",
-        remedy="take a new snapshot",
-    )
-
-
 def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console: Console) -> None:
     output = OutputBuffer(console)
     name = snapshot["name"]
     state = snapshot["state"]
-    indices = pluralize(len(snapshot["indices"]), "index", "indices")
+    indices = pluralize(len(snapshot["indices"] or ()), "index", "indices")
+    where = f"repository {quote_name(snapshot['repository'])}"
     if snapshot["unsafe"]:
         output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
         output.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
@@ -97,10 +81,10 @@ def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console:
         output.text("Its repository failed verification, and has not passed since:")
         output.command("shardlift docs snapshots#verification")
     elif state == SnapshotState.RUNNING:
-        output.add_headline("running", f"Taking the snapshot {name} of {indices}.")
+        output.add_headline("running", f"Taking the snapshot {name} of {indices}, in {where}.")
         output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
-        output.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
+        output.add_headline("ok", f"The snapshot {name} is complete, with {indices}, in {where}.")
         if needs_new_version(snapshot):
             output.text(f"It needs version {snapshot['required_version']}, and cannot be used for a rollback:")
             output.command(UPGRADE_DOCS)

@@ -9,7 +9,7 @@ from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.remedy import Remedy
 from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
 from shardlift.model.sub_step import STOPPING
-from shardlift.model.wait import ABSENT_NODES, CANARY_PROBLEM, CanaryProblem
+from shardlift.model.wait import ABSENT_NODES, CANARY_PROBLEM, SNAPSHOT_SUBJECT, CanaryProblem
 from shardlift.summary.wording import format_count
 
 if TYPE_CHECKING:
@@ -64,6 +64,7 @@ class TaskLog:
         reason = row["progress"].get("waiting_for")
         if row["progress"].get("kind") == WaitKind.HOST and row["progress"].get("commands"):
             reason = "work on the host"  # the task's state shows the commands
+        reason = row["progress"].get(SNAPSHOT_SUBJECT, reason)  # and a snapshot's progress
         if row["status"] == StepStatus.SUCCESS:
             self._log_once(row, "ends", f"{name}: done in {format_elapsed_time(row['begin'], row['end'])}")
         elif row["status"] == StepStatus.RUNNING:
@@ -127,8 +128,9 @@ class TaskLog:
             state = "aborting at the next safe point"
         elif task["paused"]:
             state = "pausing before the next node"
-        if state != self._state:
-            is_first, self._state = not self._state, state
+        key = wait["evidence"].get(SNAPSHOT_SUBJECT, state) if wait and state else state  # without the progress
+        if key != self._state:
+            is_first, self._state = not self._state, key
             summary = self._tracker.summary
             # Unlike the summary, a recorded wait is outdated if no process was watching the canary.
             is_canary = self._tracker.operator_wait_kind == WaitKind.APPROVAL
@@ -137,7 +139,11 @@ class TaskLog:
             self._log_line(state or "continuing", *commands[:1])
             for line in commands[1:]:
                 self._log_line("or reject the canary", line)
-        elif wait and not state and time.monotonic() > self._last_logged_s + _get_heartbeat_interval_s(wait):
+        elif (
+            wait
+            and (not state or key != state)
+            and time.monotonic() > self._last_logged_s + _get_heartbeat_interval_s(wait)
+        ):
             self._log_line(f"still waiting for {wait['reason']}")
 
     def _log_line(self, message: str, command: str = "") -> None:

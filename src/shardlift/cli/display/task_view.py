@@ -108,11 +108,11 @@ class TaskView:
             self._add_wait_details(below, summary, get_max_view_height(output) - used - _RESERVED_LINES)
         if prompt.lines:
             below.add_blank_line().lines.extend(prompt.lines)
-        if task["phase"] == Phase.PREPARES:
+        if task["phase"] in {Phase.PREPARES, Phase.SNAPSHOT}:
             add_status_row(
                 output,
                 get_spinner_frame(output),
-                "hosts",
+                "hosts" if task["phase"] == Phase.PREPARES else "snapshot",
                 summary["detail"] if summary else "preparing",
                 format_elapsed_time(task["created_at"], None),
             )

@@ -27,6 +27,7 @@ from shardlift.cli.display.task_view import SNAPSHOT_KEY, TaskView, add_result_d
 from shardlift.errors import ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskKind, TaskStatus, WaitAction, WaitKind
+from shardlift.model.stages import SNAPSHOT_STAGE
 from shardlift.model.wait import CanaryProblem
 
 if TYPE_CHECKING:
@@ -162,7 +163,8 @@ class _Watcher:
         self._can_prompt = can_prompt and is_interactive()
         self._has_explained_approval = False
         self._session = session
-        self._earlier_stages = tracker.task["stage_results"]
+        stages = tracker.task["stage_results"]
+        self._earlier_stages = [stage for stage in stages if since is None or stage["name"] != SNAPSHOT_STAGE]
         self._view = TaskView(tracker, hop)
         self._screen = LiveDisplay(self._view.draw) if can_redraw() and tracker.is_running else None
         logs = (session.verbose or not can_redraw()) and (tracker.is_running or since is not None)

@@ -1,6 +1,6 @@
 """The watcher for a cluster's upgrade.
 
-The upgrade may have no running task yet, because it is waiting for a snapshot, an earlier hop or another cluster.
+The upgrade may have no running task yet, because it is waiting for a rebuild, an earlier hop or another cluster.
 """
 
 from collections.abc import Sequence

@@ -208,7 +208,9 @@ def _is_working(path: api.UpgradePathDocument) -> bool:
     wait = path["waits"]
     if wait is None:
         return False
-    return wait["kind"] in {WaitKind.PREPARE, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
+    return (
+        wait["kind"] in {WaitKind.PREPARE, WaitKind.SNAPSHOT, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
+    )
 
 
 def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument | None, since_s: float) -> None:

@@ -39,6 +39,9 @@ HostCommand = Annotated[
     str | None,
     typer.Option(help="Script that manages the nodes of an adopted cluster. See `shardlift docs hosts`."),
 ]
+Repository = Annotated[
+    str, typer.Option(metavar="NAME", help="Snapshot repository to use, now and later. Needed only if it is ambiguous.")
+]
 SystemIndices = Annotated[
     bool,
     typer.Option(

@@ -25,9 +25,7 @@ from shardlift.engine.protocol import Engine, SamplesApi
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.remedy import advise
-from shardlift.model import Image, Observation
-from shardlift.model.abandoned_history import AbandonedHistory
-from shardlift.model.backups import choose_default_repository
+from shardlift.model import Cluster, Image, Observation
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.comparison import (
     Change,
@@ -41,6 +39,7 @@ from shardlift.model.comparison import (
     Source,
     can_affect_results,
 )
+from shardlift.planning.repositories import choose_repository
 
 SANDBOX_TTL_S = 600
 """The host deletes the sandbox after this many seconds without contact from Shardlift."""
@@ -55,7 +54,7 @@ _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the nod
 class ComparisonRun:
     """One run of a version comparison.
 
-    `file_queries` holds the queries from the operator's file. `bucket` is the cluster's preferred snapshot repository.
+    `file_queries` holds the queries from the operator's file.
     """
 
     comparison: Comparison
@@ -64,8 +63,7 @@ class ComparisonRun:
     engine: Engine
     samples: SamplesApi
     client: SandboxClient
-    abandoned: tuple[AbandonedHistory, ...] = ()
-    bucket: str = ""
+    cluster: Cluster
     _heap_mib: int = 0
     _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
@@ -76,7 +74,7 @@ class ComparisonRun:
         comparison = self.comparison
         client = self.client
         client.set_progress("choosing the indices")
-        observed = await self.engine.observe(readiness=True, backups=True, abandoned=self.abandoned)
+        observed = await self.engine.observe(readiness=True, backups=True, abandoned=self.cluster.abandoned)
         scope = await self._read_scope(observed)
         chosen = await asyncio.to_thread(scope.select_indices)
         starting = asyncio.create_task(self._start_old_version(observed))
@@ -99,7 +97,7 @@ class ComparisonRun:
                 f"no index could be copied to the sandbox: {reasons}",
                 remedy="fix the cause, and run the comparison again",
             )
-        problem = await loader.find_snapshot_problem(choose_default_repository(observed.repositories, self.bucket))
+        problem = await loader.find_snapshot_problem(choose_repository(self.cluster, observed.repositories).repository)
         coverage = await asyncio.to_thread(scope.measure_coverage, copied, loader.failures, problem)
         runner = await self._prepare_requests(scope.catalog, copied, captured)
         await runner.query_old_version(format_release(comparison.source))

@@ -11,8 +11,9 @@ from shardlift.execution.downtime.rejoin import ClusterRejoinSteps
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.resume_state import extract_node_identity
+from shardlift.execution.snapshot_waits import refresh_snapshot, wait_for_running_snapshots
 from shardlift.execution.steps.allocation_hold import pause_jobs_and_replica_allocation
-from shardlift.execution.steps.node_shutdown import check_stop_prerequisites, wait_for_running_snapshots
+from shardlift.execution.steps.node_shutdown import check_stop_prerequisites
 from shardlift.execution.steps.safety_check import run_safety_check
 from shardlift.execution.steps.traffic_removal import drain_client_traffic
 from shardlift.hosts.concurrency import map_concurrently
@@ -200,7 +201,7 @@ class FullRestartSteps:
                 return
             await self._check_safety(ctx)
             await self._require_planned_versions(ctx)
-            await wait_for_running_snapshots(ctx)
+            await self._wait_for_snapshots(ctx)
             self._may_stop_s = ctx.clock.elapsed_s()
 
     async def _has_downtime_begun(self, ctx: StepContext) -> bool:
@@ -225,7 +226,14 @@ class FullRestartSteps:
                 await drain_client_traffic(replace(ctx, node=node))
             await pause_jobs_and_replica_allocation(ctx)
         await self._require_planned_versions(ctx)
-        await wait_for_running_snapshots(ctx)
+        await self._wait_for_snapshots(ctx)
+
+    async def _wait_for_snapshots(self, ctx: StepContext) -> None:
+        """Wait until no snapshot is running or due. Behind a load balancer, the clients are already cut off."""
+        is_repair = any(node.repair for node in self._downtime.task.plan.nodes)
+        await wait_for_running_snapshots(ctx, is_urgent=is_repair or ctx.cluster.traffic_hook is not None)
+        if not is_repair and await refresh_snapshot(ctx):
+            await self._check_safety(ctx)
 
     async def _require_planned_versions(self, ctx: StepContext) -> None:
         """Raise StepFailedError if a node has restarted with a different version since it was checked.

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from shardlift.execution.context import BOOT_POLL_INTERVAL_S, POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
+from shardlift.execution.context import BOOT_POLL_INTERVAL_S, StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work.recovery_note import build_recovery_note
 from shardlift.execution.nodes.missing_plugins import find_missing_plugins
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
@@ -17,6 +17,7 @@ from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
 from shardlift.model.task import INCONCLUSIVE_REHEARSAL
 from shardlift.processes.subprocesses import format_output_suffix
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _PROCESS_POLL_INTERVAL_S = 2.0  # each check takes CPU time from the booting engine
 

@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager, suppress
 
 from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError
 from shardlift.execution.context import (
-    POLL_IDLE_FACTOR,
     AbortedError,
     StepContext,
     StepFailedError,
@@ -50,6 +49,7 @@ from shardlift.planning.advice.manual_upgrade import (
     describe_manual_upgrade,
 )
 from shardlift.planning.rules.reallocation import copies_can_return
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 # The copies_can_return rule reads the whole cluster, and an operator may take days.
 _RULE_INTERVAL_S = 15.0

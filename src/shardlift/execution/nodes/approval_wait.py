@@ -6,7 +6,8 @@ from contextlib import suppress
 
 from shardlift.engine.parsers import infer_engine
 from shardlift.errors import EngineError
-from shardlift.execution.context import POLL_IDLE_FACTOR, AbortedError, RejectedError, StepContext, SuspendedError
+from shardlift.execution.context import AbortedError, RejectedError, StepContext, SuspendedError
+from shardlift.execution.nodes.approval_snapshot import ApprovalSnapshot
 from shardlift.execution.shards.canary_shards import CanaryShards
 from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
 from shardlift.model.observation import Members
@@ -22,6 +23,7 @@ from shardlift.model.wait import (
 )
 from shardlift.planning.rejection import find_version_obstacle
 from shardlift.store.journal import TaskControlState
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _POLL_INTERVAL_S = 15.0
 _POLL_INTERVAL_MAX_S = 30.0  # the canary's death must be reported within a minute
@@ -42,53 +44,109 @@ async def wait_for_approval(
     stops does not fail the task.
 
     The snapshots that operators request are taken here. An approval takes effect once they have ended, or after
-    `drain_timeout_s`.
+    `drain_timeout_s`. If the task's snapshot is no longer fresh, the approval is pending until a new one is complete.
 
     `earlier`: the evidence so far.
     `verify`: checks each process of the canary against the plan.
     """
-    history = {key: earlier[key] for key in _HISTORY if key in earlier}
-    history.setdefault(CANARY_CHANGED_AT, ctx.clock.now().isoformat())
-    members = None
-    reported = None
-    verified = None
-    read_at_s = -math.inf
-    pending_s = ctx.clock.elapsed_s()  # when the approval was last missing
     async with CanaryShards(ctx, earlier) as shards:
+        await _ApprovalWait(ctx, earlier, verify, shards).run()
+
+
+class _ApprovalWait:
+    def __init__(
+        self,
+        ctx: StepContext,
+        earlier: Mapping[str, object],
+        verify: Callable[[ObservedNode], Awaitable[None]],
+        shards: CanaryShards,
+    ) -> None:
+        self._ctx = ctx
+        self._verify = verify
+        self._shards = shards
+        self._snapshot = ApprovalSnapshot(ctx, earlier)
+        self._history = {key: earlier[key] for key in _HISTORY if key in earlier}
+        self._history.setdefault(CANARY_CHANGED_AT, ctx.clock.now().isoformat())
+        self._could_revert = bool(earlier.get(CAN_REVERT))
+        self._members: Members | None = None
+        self._reported: Wait | None = None
+        self._verified: str | None = None
+        self._read_at_s = -math.inf
+
+    async def run(self) -> None:
+        ctx, requested = self._ctx, self._ctx.snapshots.requested
+        pending_s = ctx.clock.elapsed_s()  # when the approval was last missing
         async for _ in ctx.poll_until_timeout(math.inf):
             control = await _load_control(ctx)
-            if control.aborting:
-                await ctx.snapshots.finish(ctx.task_id)
-                return
+            if control.approval_pending and not control.approved:
+                await self._settle_pending_approval()
+                continue
             # No request is accepted after the approval, so this order cannot miss one.
-            snapshot = await ctx.snapshots.advance(ctx.task_id)
+            snapshot = None if control.aborting else await requested.advance(ctx.task_id)
             pending_s = pending_s if control.approved else ctx.clock.elapsed_s()
-            if control.approved and (
-                snapshot is None or ctx.clock.elapsed_s() - pending_s > ctx.settings.drain_timeout_s
-            ):
-                await ctx.snapshots.finish(ctx.task_id)  # the next safety check fails if a snapshot is still running
+            has_waited = snapshot is None or ctx.clock.elapsed_s() - pending_s > ctx.settings.drain_timeout_s
+            if (control.approved and has_waited) or control.aborting:
+                if control.approved and not await self._can_approve():
+                    await ctx.snapshots.journal.defer_approval(ctx.task_id)
+                    continue
+                await requested.finish(ctx.task_id)
                 return
-            await _keep_canary_apart(ctx)
-            if (start_s := ctx.clock.elapsed_s()) >= read_at_s:
-                with suppress(EngineError):
-                    members = await ctx.engine.fetch_members()
-                    if (canary := members.details.get(ctx.node.name)) and canary.ephemeral_id != verified:
-                        await verify(canary)
-                        verified = canary.ephemeral_id
-                    if (updated := _update_history(history, members, ctx.node.name)) != history:
-                        history = updated | {CANARY_CHANGED_AT: ctx.clock.now().isoformat()}
-                pause_s = POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
-                read_at_s = start_s + min(max(_POLL_INTERVAL_S, pause_s), _POLL_INTERVAL_MAX_S)
-            await shards.refresh()
-            can_revert = earlier.get(CAN_REVERT) if members is None else shards.held == 0 and _can_revert(ctx, members)
-            wait = _describe_wait(ctx, history | ({CAN_REVERT: True} if can_revert else {}), shards)
-            if snapshot is not None:
-                wait = _add_snapshot(wait, snapshot, is_approved=control.approved)
-            if wait != reported:
-                await ctx.report(wait.as_progress())
-                reported = wait
+            wait = await self._observe()
+            await self._report(_add_snapshot(wait, snapshot, is_approved=control.approved) if snapshot else wait)
             if control.paused:  # only now, so that a paused task knows whether its canary can be rejected
                 raise SuspendedError(make_pause_wait(ctx.task_id))
+
+    async def _can_approve(self) -> bool:
+        if await self._snapshot.can_approve(has_shards=bool(self._shards.held)):
+            return True
+        # After a crash, the approval may have taken effect already.
+        return any(copy.node == self._ctx.node.name for copy in await self._ctx.engine.fetch_shards())
+
+    async def _settle_pending_approval(self) -> None:
+        """Let the approval take effect after a new snapshot. If that fails, wait for a second approval."""
+        if await self._snapshot.take(self._report_snapshot):
+            await self._ctx.snapshots.journal.confirm_approval(self._ctx.task_id)
+        else:
+            await self._report(await self._observe())  # first, so that the next approval accepts the older snapshot
+            await self._ctx.snapshots.journal.withdraw_approval(self._ctx.task_id)
+
+    async def _report_snapshot(self, wait: Wait) -> None:
+        control = await _load_control(self._ctx)
+        evidence = {**(await self._observe()).evidence, **wait.evidence}
+        await self._report(Wait(wait.kind, f"{wait.reason}, before the approval takes effect", evidence))
+        if control.paused:
+            raise SuspendedError(make_pause_wait(self._ctx.task_id))
+
+    async def _observe(self) -> Wait:
+        """Keep the canary apart, read its state if that is due, and describe the wait for approval."""
+        ctx = self._ctx
+        await _keep_canary_apart(ctx)
+        if (start_s := ctx.clock.elapsed_s()) >= self._read_at_s:
+            with suppress(EngineError):
+                await self._read_members()
+            pause_s = POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
+            self._read_at_s = start_s + min(max(_POLL_INTERVAL_S, pause_s), _POLL_INTERVAL_MAX_S)
+        await self._shards.refresh()
+        await self._snapshot.update_evidence(self._verified)
+        can_revert = self._could_revert
+        if self._members is not None:
+            can_revert = self._shards.held == 0 and _can_revert(ctx, self._members)
+        evidence = self._history | self._snapshot.evidence | ({CAN_REVERT: True} if can_revert else {})
+        return _describe_wait(ctx, evidence, self._shards)
+
+    async def _read_members(self) -> None:
+        name = self._ctx.node.name
+        members = self._members = await self._ctx.engine.fetch_members()
+        if (canary := members.details.get(name)) and canary.ephemeral_id != self._verified:
+            await self._verify(canary)
+            self._verified = canary.ephemeral_id
+        if (updated := _update_history(self._history, members, name)) != self._history:
+            self._history = updated | {CANARY_CHANGED_AT: self._ctx.clock.now().isoformat()}
+
+    async def _report(self, wait: Wait) -> None:
+        if wait != self._reported:
+            await self._ctx.report(wait.as_progress())
+            self._reported = wait
 
 
 async def _keep_canary_apart(ctx: StepContext) -> None:

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 
 from shardlift.errors import EngineError, UnresponsiveMemberError
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError
+from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.messages.formatting import format_duration, format_names
 from shardlift.messages.quoting import quote_name
@@ -33,6 +33,7 @@ from shardlift.planning.lifecycle_work import (
     find_starting_copies,
 )
 from shardlift.planning.safety import find_last_copies
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 # A multiple of `safety_timeout_s`. By default, ISM takes one step in 5 to 8 minutes, and two steps change no shard.
 _STALL_FACTOR = 3

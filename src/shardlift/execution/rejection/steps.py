@@ -7,15 +7,15 @@ instead of failing if the cluster still needs the canary. Waiting does no harm, 
 import math
 from functools import partial
 
-from shardlift.execution.context import POLL_IDLE_FACTOR, Step, StepContext, StepFailedError, StepResult
+from shardlift.execution.context import Step, StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.host_work.driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import find_stop_blocker
-from shardlift.execution.steps.node_shutdown import make_long_snapshot_error
 from shardlift.execution.steps.task_status_update import finish_node
 from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_NAME, Health, ObservedNode, SubStep
 from shardlift.model.observation import UnresponsiveNode
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 
 async def exclude_canary(ctx: StepContext) -> StepResult:
@@ -141,7 +141,10 @@ async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | Unrespons
                 await ctx.report({"waiting_for": reason})
                 reported = reason
         await ctx.raise_if_aborted("before the canary was stopped")
-    raise problem or make_long_snapshot_error(ctx)
+    raise problem or StepFailedError(
+        f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",
+        remedy="check it with GET _snapshot/_status, and try again when it has finished",
+    )
 
 
 def _get_upgrade_id(ctx: StepContext) -> str:

@@ -7,11 +7,12 @@ from collections.abc import Collection, Mapping
 from typing import Self
 
 from shardlift.errors import EngineError
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext
+from shardlift.execution.context import StepContext
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import ShardCopy
 from shardlift.model.wait import IS_REPLICATED, SINGLE_COPIES
 from shardlift.planning.safety import Shard, format_shard_names
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _HELD = "copies_held"
 _MISSING = "missing_replicas"

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
 from shardlift.execution.shards.irreversible_moves import fetch_node_shards, wait_until_moves_are_safe
@@ -25,7 +25,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import CopyState, Finding, Move, ShardCopy
 from shardlift.planning.plan.explicit_moves import plan_evacuation
 from shardlift.planning.safety import find_last_copies, format_shard_names
-from shardlift.timing.deadlines import Deadline
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR, Deadline
 
 _SLOT_POLL_S = 1.0
 _SLOT_POLL_LAST_S = 5.0

@@ -2,9 +2,10 @@
 
 import math
 
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext
+from shardlift.execution.context import StepContext
 from shardlift.model import CopyState, ObservedHealth
 from shardlift.planning.safety import Shard
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _ROUTING_INTERVAL_S = 10.0
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import structlog
 
 from shardlift.errors import EngineError
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepResult
+from shardlift.execution.context import StepContext, StepResult
 from shardlift.model import Gates, ObservedNode
 from shardlift.planning.estimates.recovery_rate import (
     RECOVERY_LIMIT,
@@ -22,6 +22,7 @@ from shardlift.planning.estimates.recovery_rate import (
     find_base_recovery_limit,
     format_recovery_limit,
 )
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _log = structlog.get_logger(__name__)
 # The load average covers a minute and reacts slowly. More frequent changes would overshoot.

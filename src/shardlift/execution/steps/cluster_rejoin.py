@@ -6,7 +6,6 @@ from functools import partial
 
 from shardlift.errors import ConnectionProblem, EngineError, HookError, UnresponsiveMemberError
 from shardlift.execution.context import (
-    POLL_IDLE_FACTOR,
     StepContext,
     StepFailedError,
     StepResult,
@@ -47,6 +46,7 @@ from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CANARY_PROCESS
 from shardlift.planning.lifecycle_work import is_recovering
 from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies, is_replica_awaiting_rejoin
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _LONG_POLL_S = 2.0
 # How long a repair, a rejection or an abort waits for a node that has left the cluster.

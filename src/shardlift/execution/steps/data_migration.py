@@ -11,6 +11,7 @@ from shardlift.execution.nodes.spare_nodes import (
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.execution.shards.shrinks import evacuate_between_shrinks
+from shardlift.execution.snapshot_waits import refresh_snapshot
 from shardlift.model import SubStep
 
 
@@ -27,6 +28,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     await ctx.undo_log.reapply_settings()
     if not ctx.upgraded_batches:  # ISM becomes idle once the first spare node has joined
         await LifecycleWait(ctx).wait()
+    await refresh_snapshot(ctx)
     start_s = ctx.clock.elapsed_s()
     if "spare" in ctx.get_evidence(SubStep.NODE_REPLACEMENT):
         # The half-upgraded node was started externally. It already has the spare node's data directory, and keeps it.

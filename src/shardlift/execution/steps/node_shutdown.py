@@ -14,6 +14,7 @@ from shardlift.execution.nodes.stop_check import (
 )
 from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
+from shardlift.execution.snapshot_waits import refresh_snapshot, wait_for_running_snapshots
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.planning.lifecycle_work import find_managed_indices, find_pinned_indices
@@ -79,6 +80,8 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
     late_until_s = ctx.clock.elapsed_s() + ctx.settings.safety_timeout_s
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await wait_for_running_snapshots(ctx)
+        if await refresh_snapshot(ctx):
+            continue
         start_s = ctx.clock.elapsed_s()
         problem = await find_stop_blocker(ctx)
         if problem is None:
@@ -134,20 +137,3 @@ async def _raise_if_policy_is_working(ctx: StepContext) -> None:
         for copy in observation.groups[shard]
     ):
         raise OutdatedChecksError
-
-
-async def wait_for_running_snapshots(ctx: StepContext) -> None:
-    """Wait for snapshots that started after the safety check, because stopping the node would make them partial."""
-    async for _ in ctx.poll_until_timeout(ctx.settings.safety_timeout_s):
-        if not await ctx.engine.is_snapshot_running():
-            return
-        await ctx.raise_if_aborted("before the node was stopped")
-        await ctx.report({"waiting_for": "a snapshot to finish, which would be incomplete without the node"})
-    raise make_long_snapshot_error(ctx)
-
-
-def make_long_snapshot_error(ctx: StepContext) -> StepFailedError:
-    return StepFailedError(
-        f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",
-        remedy="check it with GET _snapshot/_status, and try again when it has finished",
-    )

@@ -1,16 +1,18 @@
 """Sub-step 1: evaluate the safety rules again, right before the node stops."""
 
-from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
+from shardlift.execution.snapshot_waits import refresh_snapshot, wait_for_running_snapshots
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Health, Observation, Severity, SubStep
 from shardlift.model.observation import Members
 from shardlift.model.task import HAS_JOBS
 from shardlift.planning.rules.registry import check_node
 from shardlift.planning.safety import find_last_copies
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 # Findings of these rules can clear without intervention, such as shards pinned for a manual shrink. A red cluster gets
 # less time than the others.
@@ -37,9 +39,9 @@ class SharedShardError(Exception):
 async def run_safety_check(ctx: StepContext) -> StepResult:
     """Evaluate every node rule on a fresh observation, and record the node's identity.
 
-    If only transient conditions such as a snapshot block the stop, or if a node has left the cluster, the sub-step
-    waits for a limited time. Any other finding of severity `block` fails the task. The work of lifecycle policies has
-    limits of its own.
+    If only transient conditions such as a recovery block the stop, or if a node has left the cluster, the sub-step
+    waits for a limited time. Any other finding of severity `block` fails the task. Snapshots and the work of lifecycle
+    policies have limits of their own.
 
     Checks first: whether our cluster settings are still in effect. May run twice: apart from these settings, it only
     moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
@@ -52,6 +54,8 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     while passed is None:  # the other waits have their own limits, and the whole timeout follows them
         async with lifecycle.tolerate_errors():
             passed = await _poll_safety_checks(ctx, lifecycle)
+        if passed is not None and await refresh_snapshot(ctx):  # now, while the node still serves clients
+            passed = None
     state, findings = passed
     notes = *notes, *lifecycle.notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
@@ -71,7 +75,7 @@ async def _poll_safety_checks(
 ) -> tuple[Observation, tuple[Finding, ...]] | None:
     """Poll until no rule blocks, and return that observation with its warnings.
 
-    Returns None after a wait for an absent node or for a policy. Raises StepFailedError or SharedShardError.
+    Returns None after a wait for an absent node, a snapshot or a policy. Raises StepFailedError or SharedShardError.
     """
     blocking: tuple[Finding, ...] = ()
     next_check_s = ctx.clock.elapsed_s()
@@ -90,6 +94,9 @@ async def _poll_safety_checks(
             return None
         if _can_stop_alone(ctx, state, blocking):
             raise SharedShardError
+        if state.running_snapshots and _may_wait_for_policies(state, blocking):
+            await wait_for_running_snapshots(ctx)
+            return None
         now_s = ctx.clock.elapsed_s()
         if _may_wait_for_policies(state, blocking) and (work := await lifecycle.find_reason(state)):
             await ctx.report({"waiting_for": work})

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
-from shardlift.model import ClusterSettings, ObservedIndex
+from shardlift.model import ClusterSettings, Observation, ObservedIndex
 
 _LAYERS = ("persistent", "transient")
 _PATH_MAX = 2000  # the engines limit the request line to 4 kB
@@ -94,3 +94,9 @@ def format_replica_removal(index: ObservedIndex, replicas: int) -> str:
 def format_index_deletion(name: str) -> str:
     """Format a request that deletes an index, with a warning about the data loss."""
     return advise("{}, which deletes all its documents", request("DELETE {}", name))
+
+
+def format_snapshot_request(observation: Observation, repository: str, name: str) -> str:
+    """Return the request for a snapshot of all indices. It waits for the end, but a timeout does not cancel it."""
+    body = {"indices": "*", "expand_wildcards": "all" if observation.has_closed_shards else "open"}
+    return request("PUT _snapshot/{}/{}?wait_for_completion=true", repository, name, body=body)

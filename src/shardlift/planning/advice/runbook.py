@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
 from shardlift.planning.advice.manual_upgrade import (
     build_download_and_stop_commands,
@@ -11,7 +12,11 @@ from shardlift.planning.advice.manual_upgrade import (
     describe_manual_upgrade,
     describe_required_repository,
 )
-from shardlift.planning.advice.remedy_requests import format_settings_update, iter_index_updates
+from shardlift.planning.advice.remedy_requests import (
+    format_settings_update,
+    format_snapshot_request,
+    iter_index_updates,
+)
 from shardlift.planning.rules.archived_settings import find_dropped_settings, format_archived_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request
 
@@ -87,6 +92,8 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
         {describe_required_repository(member, rule_input.image) for member in members if member is not None} - {""}
     ):
         yield RunbookAction("", "you", f"add {source} to each host that does not have it", in_words=True)
+    if plan.snapshot is not None:
+        yield _build_snapshot_action(rule_input, plan.snapshot.repository)
     if plan.downtime:
         yield from _iter_full_restart_actions(rule_input, plan)
         return
@@ -105,14 +112,22 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
         yield _build_restore_action(rule_input, "", key)
 
 
+def _build_snapshot_action(rule_input: RuleInput, repository: str, suffix: str = "") -> RunbookAction:
+    observation = rule_input.observation
+    if repository not in {registered.name for registered in observation.repositories}:
+        creation = advise("run `shardlift snapshot create {}`", rule_input.cluster.name)
+        return RunbookAction("", "you", creation, "the snapshot has succeeded", in_words=True)
+    name = f"before-{observation.at:%Y%m%d-%H%M%S}{suffix}"
+    until = f"{request('GET _snapshot/{}/{}', repository, name)} shows SUCCESS"
+    return RunbookAction("", "cluster", format_snapshot_request(observation, repository, name), until)
+
+
 def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAction]:
     """Yield the actions of a full-cluster restart. Master-eligible nodes stop last and start first."""
     image = rule_input.image
     members = rule_input.observation.members
     lines = {node.name: build_upgrade_command(members[node.name], image) for node in plan.nodes}
     before = {name: build_download_and_stop_commands(members[name], image) for name, line in lines.items() if line}
-    snapshot = "take a snapshot of all indices, because these commands save no rollback data"
-    yield RunbookAction("", "you", snapshot, "the snapshot has succeeded", in_words=True)
     for name in lines:
         sentence = f"download {image.reference} and its plugins"
         yield RunbookAction("", name, before[name][0] if name in before else sentence, in_words=name not in before)
@@ -213,6 +228,8 @@ def _iter_rejoin_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, excl
         yield RunbookAction(
             name, "you", f"check that {quote_name(name)} works; it has no shard copies yet", "an operator approves it"
         )
+        if plan.snapshot is not None:  # the wait can take days, and this one copies only the changes
+            yield _build_snapshot_action(rule_input, plan.snapshot.repository, "-approved")
     if excluded:
         yield _build_restore_action(rule_input, name, excluded, until=_GREEN)
     if rule_input.cluster.traffic_hook is not None:

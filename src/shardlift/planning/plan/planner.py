@@ -10,6 +10,7 @@ from shardlift.planning.plan.full_restart import plan_full_restart
 from shardlift.planning.plan.spare_nodes import assign_spare_nodes
 from shardlift.planning.plan.temporary_master import add_temporary_master
 from shardlift.planning.roles import is_data_node
+from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.registry import check_batches, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import plan_forced_zones, should_enable_awareness
@@ -27,6 +28,7 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
     findings += check_batches(replace(rule_input, max_nodes_down=max(map(len, batches), default=1)), batches)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, findings
+    plan = replace(plan, snapshot=plan_snapshot(rule_input))
     return _mark_nodes_without_old_package(plan, findings), findings
 
 

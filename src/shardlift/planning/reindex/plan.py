@@ -103,7 +103,9 @@ def plan_rebuilds(
             findings.append(problem)
             continue
         if index.name in in_place:
-            rebuilds.append(Rebuild(index.name, index.name, size_bytes, uuid=body.uuid))
+            rebuilds.append(
+                Rebuild(index.name, index.name, size_bytes, uuid=body.uuid, created_at_s=index.created_at_s)
+            )
             continue
         decision = series.decide(body)
         if obstacle := find_lifecycle_obstacle(body, decision, objects, observation):
@@ -111,7 +113,15 @@ def plan_rebuilds(
             continue
         blocks_writes = _can_receive_writes(body, decision.rollover)
         rebuilds.append(
-            Rebuild(index.name, new, size_bytes, body.data_stream, blocks_writes, rollover=decision.rollover)
+            Rebuild(
+                index.name,
+                new,
+                size_bytes,
+                body.data_stream,
+                blocks_writes,
+                rollover=decision.rollover,
+                created_at_s=index.created_at_s,
+            )
         )
         if decision.unclear_alias is not None:
             unclear_aliases[index.name] = decision.unclear_alias

@@ -5,37 +5,48 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from shardlift.messages.formatting import format_names, pluralize
-from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, ObservedRepository, TaskKind, Version
-from shardlift.model.backups import choose_default_repository
-from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
+from shardlift.model import Finding, Observation, ObservedRepository, TaskKind
 from shardlift.model.finding import FindingTag
+from shardlift.model.snapshot import CREATE_SNAPSHOT, RepositoryWriter
+from shardlift.planning.advice.remedy_requests import format_snapshot_request
+from shardlift.planning.repositories import (
+    REPAIR_STORAGE,
+    advise_repository_repair,
+    advise_repository_rotation,
+    advise_upgrade_role,
+    choose_repository,
+)
+from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.snapshots import list_indices_with_too_new_backup
 
 _BACKUP_AGE_MAX = timedelta(days=2)
-_ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
-_CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, a snapshot that includes a closed index fails
 
 
-@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.backup_check)
+def checks_backups_now(rule_input: RuleInput) -> bool:
+    return rule_input.backup_check and not (rule_input.snapshot and plan_snapshot(rule_input))
+
+
+@rule(RuleStage.PLAN, verified_if=checks_backups_now)
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
     `shardlift docs snapshots#backup-check` explains which snapshots count. A mounted index also needs the snapshot that
     it is mounted from. The rule warns if an index's latest snapshot is older than two days or is missing shards. It
     also warns about each repository that is broken, slow or unsafe after a rollback, or whose last verification could
-    not run. If the cluster is partly upgraded, it warns about snapshots that only the new version can restore.
+    not run. If the cluster is partly upgraded, it warns about snapshots that only the new version can restore. With
+    an explicit `--snapshot`, the rule runs after that snapshot.
     """
-    if not rule_input.backup_check:
+    if not checks_backups_now(rule_input):
         return
     without = "set indices_backup_check to false"
     if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
         without = "omit --backup-check (in the CSS API, set indices_backup_check to false)"
     if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.can_save_rollback_data:
-        without = suggest_snapshot_option(rule_input)  # `way_back_exists` also requires a snapshot
+        without = without if plan_snapshot(rule_input) else ""  # `way_back_exists` also requires a snapshot
     yield from check_snapshot_coverage(rule_input, without)
 
 
@@ -53,10 +64,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             f"again{alternative and f'; or {alternative}'}",
         )
         return
-    # A new snapshot does not help a mounted index that has lost its source.
-    yield from _check_mount_sources(
-        observation, "" if alternative == suggest_snapshot_option(rule_input) else alternative
-    )
+    yield from _check_mount_sources(observation, alternative)
     uncovered = {index.name for index in observation.indices} - observation.snapshotted_indices
     missing = sorted(uncovered - observation.lost_mounts.keys())
     if missing:
@@ -68,11 +76,11 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             tag=FindingTag.SNAPSHOT_POSSIBLE if _can_take_snapshot(rule_input) else None,
         )
     stale = {
-        name: f"{name}: {backup.snapshot} finished at {backup.ended_at:%Y-%m-%d %H:%M} UTC"
+        name: f"{name}: {backup.snapshot} started at {backup.started_at:%Y-%m-%d %H:%M} UTC"
         + (f", and the newer {backup.partial_snapshot} is missing shards" if backup.partial_snapshot else "")
         for name, backup in sorted(observation.backups.items())
-        if backup.ended_at is not None
-        and (observation.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial_snapshot)
+        if backup.started_at is not None
+        and (observation.at - backup.started_at > _BACKUP_AGE_MAX or backup.partial_snapshot)
     }
     if stale:
         yield warns(
@@ -82,7 +90,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             remedy=_advise_taking_snapshot(rule_input),
         )
     if rule_input.kind is TaskKind.UPGRADING:
-        yield from _check_rollback_snapshots(observation)
+        yield from check_rollback_snapshots(observation)
     for repository in observation.repositories:
         yield from _check_repository_verification(rule_input, repository)
         if repository.unsafe:
@@ -94,11 +102,11 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
         if repository.problem:
             yield warns(
                 reason=(
-                    f"repository {quote_name(repository.name)} is broken or slow, "
-                    "so snapshots that it cannot list do not count"
+                    f"repository {quote_name(repository.name)} is broken, slow or large, "
+                    "so the snapshots that were not read do not count"
                 ),
                 evidence=repository.problem,
-                remedy="repair its storage; if the engine has disabled the repository, register it again",
+                remedy=REPAIR_STORAGE,
             )
 
 
@@ -117,7 +125,7 @@ def _check_mount_sources(observation: Observation, alternative: str) -> Iterator
         )
 
 
-def _check_rollback_snapshots(observation: Observation) -> Iterator[Finding]:
+def check_rollback_snapshots(observation: Observation) -> Iterator[Finding]:
     """Warn about backups that cannot undo the upgrade. A block would have no remedy: a new snapshot is no better."""
     rollback = observation.rollback_backups
     if rollback is None or not (names := list_indices_with_too_new_backup(observation)):
@@ -158,29 +166,13 @@ def _check_repository_verification(rule_input: RuleInput, repository: ObservedRe
         )
 
 
-def advise_repository_repair(cluster: str) -> str:
-    """Return the remedy for a cluster whose own snapshot repository failed verification."""
-    return advise(
-        "give all nodes write access to the same storage; if snapshots were taken without it, register the repository "
-        "at an empty location. Then verify it again with `shardlift snapshot create {}`",
-        cluster,
-    )
-
-
 def _advise_repair(rule_input: RuleInput, repository: ObservedRepository) -> str:
-    if rule_input.cluster.id and repository == _find_default_repository(rule_input):
+    if (
+        rule_input.cluster.id
+        and repository == choose_repository(rule_input.cluster, rule_input.observation.repositories).repository
+    ):
         return advise_repository_repair(rule_input.cluster.name)
     return "register the repository at an empty location that all nodes can write to, and take a new snapshot"
-
-
-def advise_repository_rotation(cluster: str) -> str:
-    """Return instructions for getting a restorable snapshot after a rollback."""
-    return advise("run `shardlift snapshot rotate {}`, then take a new snapshot", cluster)
-
-
-def suggest_snapshot_option(rule_input: RuleInput) -> str:
-    """Suggest the `--snapshot` option, or return an empty string if Shardlift cannot take a snapshot."""
-    return "add --snapshot to take one first" if _can_take_snapshot(rule_input) else ""
 
 
 @rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.observation.missing_privileges is not None)
@@ -188,16 +180,14 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the account of an adopted cluster with a repository lacks the permissions for restores and rollbacks.
 
     A rollback registers each repository again. OpenSearch cannot list an account's permissions, so there the check
-    tests only one of them: it tries to unregister a name that no repository can have. That request appears in the audit
-    log.
+    tests only two of them: it tries to unregister and to write to a name that no repository can have. Those requests
+    appear in the audit log.
     """
-    if missing := rule_input.observation.missing_privileges:
+    if missing := [name for name in rule_input.observation.missing_privileges or () if name != CREATE_SNAPSHOT]:
         yield warns(
             reason="the account lacks the permissions for restores and rollbacks",
             evidence=f"missing: {format_names(missing)}",
-            remedy=advise(
-                "grant it the roles that `shardlift cluster role {} --upgrade` prints", rule_input.cluster.engine
-            ),
+            remedy=advise_upgrade_role(rule_input.cluster),
         )
 
 
@@ -220,6 +210,8 @@ def _explain_missing_backups(observation: Observation, missing: list[str]) -> st
         parts.append(failure)
     if read_only := [repository.name for repository in observation.repositories if repository.read_only]:
         parts.append(f"read-only repositories do not count: {format_names(read_only)}")
+    if source_only := [repository.name for repository in observation.repositories if repository.is_source_only]:
+        parts.append(f"source-only repositories do not count: {format_names(source_only)}")
     return "; ".join(parts)
 
 
@@ -229,20 +221,12 @@ def _can_take_snapshot(rule_input: RuleInput) -> bool:
     This is never possible for an unregistered cluster, which has no ID.
     """
     cluster = rule_input.cluster
-    repository = _find_default_repository(rule_input)
-    if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
-        return bool(cluster.id) and not (repository and (repository.unsafe or repository.has_failed_verification))
-    return repository is not None and _is_usable(repository)
-
-
-def _find_default_repository(rule_input: RuleInput) -> ObservedRepository | None:
-    cluster = rule_input.cluster
-    bucket = cluster.snapshots.bucket if cluster.driver in _ADOPTED_DRIVERS else ""
-    return choose_default_repository(rule_input.observation.repositories, bucket)
+    return bool(cluster.id) and not choose_repository(cluster, rule_input.observation.repositories).problem
 
 
 def _is_usable(repository: ObservedRepository) -> bool:
-    return not (repository.read_only or repository.problem or repository.unsafe or repository.has_failed_verification)
+    is_working = not (repository.problem or repository.unsafe or repository.has_failed_verification)
+    return is_working and repository.can_receive_backups and repository.writer is not RepositoryWriter.OTHER_CLUSTER
 
 
 def _advise_taking_snapshot(rule_input: RuleInput) -> str:
@@ -263,11 +247,6 @@ def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     if not working:
         return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
     used = Counter(backup.repository for backup in observation.backups.values())
-    old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in observation.nodes)
-    take = request(
-        "PUT _snapshot/{}/{}?wait_for_completion=true",
-        max(working, key=lambda repository: used[repository.name]).name,
-        f"snapshot-{observation.at:%Y%m%d-%H%M%S}",
-        body={"indices": "*", "expand_wildcards": "open" if old else "all"},
-    )
+    repository = max(working, key=lambda repository: used[repository.name]).name
+    take = format_snapshot_request(observation, repository, f"snapshot-{observation.at:%Y%m%d-%H%M%S}")
     return advise("take one with `{}`", take)

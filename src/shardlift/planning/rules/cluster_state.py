@@ -127,19 +127,24 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
 
 @rule(RuleStage.PLAN | RuleStage.NODE)
 def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
-    """No snapshot is running.
+    """No snapshot is running when a node stops.
 
-    A primary cannot relocate during its snapshot, and a snapshot fails if a node stops. A running task waits up to
-    `SHARDLIFT_SAFETY_TIMEOUT_S`. Consider pausing snapshot policies during the upgrade.
+    A primary cannot relocate during its snapshot, and a snapshot fails if a node stops. So a running snapshot delays
+    the task for as long as it advances. The rule blocks only if that cannot be observed.
     """
     running = rule_input.observation.running_snapshots
-    if running or running is None:
+    if running is None or (running and rule_input.node is not None):
         unknown = running is None
         yield blocks(
             reason="Shardlift cannot determine whether a snapshot is running" if unknown else "a snapshot is running",
             evidence="GET _snapshot/_status failed" if unknown else f"{running} running",
             remedy="wait until GET _snapshot/_status returns an empty list",
-            tag=None if unknown else FindingTag.PASSES_BY_ITSELF,
+        )
+    elif running:
+        yield informs(
+            reason="a snapshot is running, which may delay the task",
+            evidence=f"{running} running",
+            remedy="no action is needed: the task waits while the snapshot advances",
         )
 
 

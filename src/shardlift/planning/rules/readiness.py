@@ -22,6 +22,7 @@ from shardlift.releases.known_issues import (
     TIMESTAMP,
     KnownIssue,
     format_documents_condition,
+    format_repository_condition,
     list_release_issues,
 )
 from shardlift.releases.removed_settings import find_removed_setting
@@ -111,6 +112,7 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
     features |= {setting for setting in settings if _has_setting(rule_input, setting)}
     indices = {fault.documents for fault in faults if fault.documents is not None}
     features |= {format_documents_condition(index) for index in indices if _may_have_documents(rule_input, index)}
+    features |= {format_repository_condition(repository.type) for repository in observation.repositories}
     if _may_have_remote_cluster(rule_input):
         features.add(REMOTE_CLUSTER)
     if readiness is not None:

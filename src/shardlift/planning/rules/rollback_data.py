@@ -17,7 +17,8 @@ from shardlift.model import (
 )
 from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
 from shardlift.model.finding import Timing
-from shardlift.planning.rules.backups import check_snapshot_coverage, suggest_snapshot_option
+from shardlift.planning.rules.backups import check_rollback_snapshots, check_snapshot_coverage, checks_backups_now
+from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RestartMode, RuleStage, rule
 from shardlift.releases.node_storage import find_external_storage
@@ -63,8 +64,8 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
     All nodes change at the same time, so no old node is left if the new version fails. Rollback data cannot be saved if
     you or your script do the work on the hosts, if the nodes run different images, if a file system does not support
     hard links, if a host cannot get the old package, or if a node uses a remote store or `path.shared_data`. The rule
-    then warns that no rollback is available, and blocks until every index is in a snapshot. `--snapshot` takes one
-    first.
+    then warns that no rollback is available, and blocks until every index is in a snapshot. If the upgrade takes
+    one, that is checked afterward.
     """
     if rule_input.can_save_rollback_data or not rule_input.pending_nodes:
         return
@@ -75,8 +76,12 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=cause,
             remedy=remedy,
         )
-    if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` reports the same
-        for finding in check_snapshot_coverage(rule_input, suggest_snapshot_option(rule_input)):
+    if checks_backups_now(rule_input):  # `indices_backed_up` reports the same
+        return
+    if plan_snapshot(rule_input):
+        yield from check_rollback_snapshots(rule_input.observation)
+    else:
+        for finding in check_snapshot_coverage(rule_input, ""):
             # A rejected request shows no warnings, and fixing the cause is often easier than taking a snapshot.
             causes = [f"{name}: {problem}" for name, problem in (rule_input.rollback_data_problems or {}).items()][:1]
             evidence = "; ".join(filter(None, (finding.evidence, *causes)))

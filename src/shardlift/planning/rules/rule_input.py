@@ -66,8 +66,7 @@ class RuleInput(RuleOptions):
 
     `downtime`: whether all nodes stop together, regardless of `node`.
     `rollback_data_problems`: why a node's host cannot save rollback data; None if no host saves any.
-    `snapshot_first`: whether Shardlift takes a snapshot before the task.
-    `rebuilds_first`: whether it rebuilds the indices that are too old before the task.
+    `rebuilds_first`: whether Shardlift rebuilds the indices that are too old before the task.
     `node_downtime_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
     `failed_comparisons`: the finding about each release whose comparison has failed, by its reference.
     """
@@ -100,7 +99,6 @@ class RuleInput(RuleOptions):
     defers_host_checks: bool = False
     downtime: bool = False
     rollback_data_problems: Mapping[str, str] | None = None
-    snapshot_first: bool = False
     rebuilds_first: bool = False
     node_downtime_s: float | None = None
     failed_comparisons: Mapping[str, Finding] = field(default_factory=dict)

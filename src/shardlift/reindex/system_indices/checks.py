@@ -15,6 +15,7 @@ from shardlift.planning.reindex.obstacles import build_rebuild_finding
 from shardlift.planning.reindex.plan import exclude_blocked_rebuilds
 from shardlift.reindex.system_indices.requirements import (
     RebuildFacts,
+    Requirement,
     find_unmet_requirements,
     has_security_plugin,
     is_security_index,
@@ -60,9 +61,12 @@ class SystemIndexChecker:
             and (is_plugin_index(index) or is_protected_index(index.name, self._settings.values()))
         )
 
-    async def exclude_unready_indices(self, plan: ReindexPlan, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
+    async def exclude_unready_indices(
+        self, plan: ReindexPlan, bodies: Mapping[str, IndexBody], *, snapshot_first: bool = False
+    ) -> ReindexPlan:
         """Return the plan without the system indices that fail a requirement, adding a finding for each."""
-        findings = await self._check_indices([bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.in_place])
+        indices = [bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.in_place]
+        findings = await self._check_indices(indices, snapshot_first=snapshot_first)
         refused = {finding.subject for finding in findings}
         rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in refused)
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
@@ -97,7 +101,9 @@ class SystemIndexChecker:
             first = findings[0]
             raise RefusedError(f"{index.name}: {first.reason} ({first.evidence})", findings, remedy=first.remedy)
 
-    async def _check_indices(self, indices: Sequence[IndexBody]) -> tuple[Finding, ...]:
+    async def _check_indices(
+        self, indices: Sequence[IndexBody], *, snapshot_first: bool = False
+    ) -> tuple[Finding, ...]:
         cluster, api = self._cluster, self._engine.system_indices
         if not indices:
             return ()
@@ -115,7 +121,8 @@ class SystemIndexChecker:
         return tuple(
             build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy)
             for index in indices
-            for obstacle in find_unmet_requirements(facts, index).values()
+            for requirement, obstacle in find_unmet_requirements(facts, index).items()
+            if not (snapshot_first and requirement is Requirement.SNAPSHOT)
         )
 
     async def _read_settings(self) -> None:

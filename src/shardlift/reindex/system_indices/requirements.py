@@ -8,7 +8,6 @@ from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Health, IndexBody, Observation
 from shardlift.model.cluster import ADOPTED, COMPOSE, COMPOSE_SSH
-from shardlift.model.finding import FindingTag
 from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
 from shardlift.planning.advice.system_indices import SECURITY_INDEX
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
@@ -110,7 +109,7 @@ def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
         )
         remedy = advise("run `shardlift snapshot create {}`", facts.cluster.name)
         reason = "a system index requires a snapshot"
-        yield Requirement.SNAPSHOT, CopyObstacle(reason, evidence, remedy, FindingTag.SNAPSHOT_REQUIRED)
+        yield Requirement.SNAPSHOT, CopyObstacle(reason, evidence, remedy)
 
 
 def _check_security(facts: RebuildFacts) -> _Unmet:

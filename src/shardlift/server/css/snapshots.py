@@ -405,7 +405,7 @@ def _build_snapshot_detail(cluster: Cluster, snapshot: Snapshot, restore_status:
         version=version,
         backup_type=backup_type,
         backup_method=method,
-        indices=",".join(info.indices),
+        indices=",".join(info.indices or ()),
         total_shards=info.shards,
         failed_shards=info.failed_shards,
         created=format_css_time(info.started_at),

@@ -143,6 +143,7 @@ async def upgrade_core(
             agency=agency,
             upgrade_type=UPGRADE_TYPES[body.upgrade_type],
             backup_check=body.indices_backup_check,
+            snapshot=None if body.indices_backup_check else False,
             load_check=load_check,
         ),
         body.batch_size,

@@ -1,4 +1,4 @@
-"""Native API routes for groups, which upgrade several clusters in sequence, with optional snapshots."""
+"""Native API routes for groups, which upgrade several clusters in sequence."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -89,17 +89,16 @@ class StartedGroupDocument(GroupDocument, StartResponse):
 @authorize_as(Upgrades.check_group)
 async def check_group(caller: CallerDep) -> GroupCheckDocument:
     """Check the upgrade of several clusters. Makes no changes."""
-    body, requests = await _parse_requests(caller)
+    requests = await _parse_requests(caller)
     checks = await caller.service.upgrades.check_group(requests)
     clusters = [
-        _build_cluster_fields(group_summary.describe_member_check(check, snapshot=body.snapshot))
-        | {"ok": check.is_ready, "hops": check.hops}
+        _build_cluster_fields(group_summary.describe_member_check(check)) | {"ok": check.is_ready, "hops": check.hops}
         for check in checks
     ]
-    summary = group_summary.build_group_verdict(checks, snapshot=body.snapshot)
+    summary = group_summary.build_group_verdict(checks)
     result = {"ok": all(check.is_ready for check in checks), "summary": summary, "clusters": clusters}
     ready = {check.cluster.name: check.hops[0].check for check in checks if check.is_ready}
-    result["snapshot_warnings"] = list_snapshot_warnings(ready, snapshot=body.snapshot)
+    result["snapshot_warnings"] = list_snapshot_warnings(ready)
     return GroupCheckDocument.model_validate(result)
 
 
@@ -112,13 +111,13 @@ async def begin_group(caller: CallerDep) -> StartedGroupDocument:
 
     Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded.
     """
-    body, requests = await _parse_requests(caller)
+    requests = await _parse_requests(caller)
     started = await caller.service.upgrades.start_group(requests)
     assert started.group_id is not None, "a group upgrade has a group ID"
     document = StartedGroupDocument.model_validate(
         await _load_group_fields(caller, started.group_id) | {"findings": started.warnings}
     )
-    document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
+    document.snapshot_warnings = list_snapshot_warnings(started.checks)
     return document
 
 
@@ -134,11 +133,11 @@ async def show_group(group_id: Annotated[str, Path(description="ID of the group"
     return GroupDocument.model_validate(await _load_group_fields(caller, group_id))
 
 
-async def _parse_requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
+async def _parse_requests(caller: Caller) -> Sequence[UpgradeRequest]:
     body = parse_native_body(GroupBody, caller.body)
     callers = {ref: await resolve_caller_cluster(ref, caller) for ref in dict.fromkeys(body.clusters)}
     validate_group([callers[ref].cluster for ref in body.clusters])
-    return body, [build_upgrade_request(cluster_caller, body) for cluster_caller in callers.values()]
+    return [build_upgrade_request(cluster_caller, body) for cluster_caller in callers.values()]
 
 
 def _build_cluster_fields(line: GroupMemberLine) -> dict[str, object]:

@@ -12,6 +12,7 @@ from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
+from shardlift.server.native.schemas.requests import RepositoryName
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
@@ -24,6 +25,8 @@ class ReindexBody(RequestBody):
         default=False,
         description="Also rebuild OpenSearch's system and plugin indices, under their own names. Stop Dashboards first",
     )
+    snapshot: LenientBool = Field(default=True, description="false waives the snapshot before the rebuild")
+    repository: RepositoryName = ""
 
 
 class RebuildDocument(Document):
@@ -44,11 +47,10 @@ class ReindexPlanDocument(Document):
     findings: list[FindingDocument] = Field(description="Those that it cannot rebuild, and what to do")
     warnings: list[FindingDocument] = Field(description="What to do before the rebuild, such as extending a role")
     not_in_snapshot: list[str] | None = Field(
-        description="The indices to rebuild that are in no snapshot; null if the snapshots could not be read"
+        description="Without `repository`: the indices to rebuild that are in no snapshot; null if that is unknown"
     )
-    can_snapshot: bool = Field(
-        default=False, description="Whether some index may be in no snapshot, and Shardlift can take one"
-    )
+    repository: str = Field(description="Where the snapshot before the rebuild goes; empty if none is taken")
+    snapshot_blocker: FindingDocument | None = Field(description="Why that snapshot is impossible, which blocks")
 
 
 @router.post(
@@ -59,12 +61,8 @@ async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
     """List the indices that the target image cannot open. Only for administrators. Makes no changes."""
     body = parse_native_body(ReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
-    plan = await caller.service.reindexing.plan(caller.cluster, image, system_indices=body.system_indices)
-    document = ReindexPlanDocument.model_validate(plan)
-    if plan.not_in_snapshot == ():
-        return document
-    blocker = await caller.service.snapshots.find_snapshot_blocker(caller.cluster)
-    return document.model_copy(update={"can_snapshot": blocker is None})
+    options = body.model_dump(exclude={"image"})
+    return ReindexPlanDocument.model_validate(await caller.service.reindexing.plan(caller.cluster, image, **options))
 
 
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
@@ -72,10 +70,10 @@ async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
 async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     """Start rebuilding the indices that the target image cannot open.
 
-    Only for administrators. Deletes each old index once the new one is verified to be complete.
+    Only for administrators. Takes a snapshot first. Deletes each old index once the new one is verified to be
+    complete.
     """
     body = parse_native_body(ReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
-    return OperationDocument.model_validate(
-        await caller.service.reindexing.start(caller.cluster, image, system_indices=body.system_indices)
-    )
+    options = body.model_dump(exclude={"image"})
+    return OperationDocument.model_validate(await caller.service.reindexing.start(caller.cluster, image, **options))

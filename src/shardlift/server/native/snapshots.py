@@ -15,6 +15,7 @@ from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.schemas.base import Document, RequestBody, Timestamp, make_nested_field
 from shardlift.server.native.schemas.clusters import SnapshotDocument
+from shardlift.server.native.schemas.requests import RepositoryName
 from shardlift.snapshots.service import SnapshotService
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
@@ -25,12 +26,15 @@ class SnapshotBody(CreateSnapshotBody):
 
     model_config = ConfigDict(extra="forbid")
 
+    repository: RepositoryName = ""
+
 
 class SnapshotPage(BaseModel):
     """All snapshots of a cluster, newest first."""
 
     total: int = Field(description="Count")
     snapshots: list[SnapshotDocument] = Field(description="All items")
+    errors: dict[str, str] = Field(description="The error of each repository that could not be read, by its name")
 
 
 class RotationDocument(Document):
@@ -58,6 +62,7 @@ class RestoreBody(RequestBody):
         default=False, description="Replace the global state, and all feature states except `security`"
     )
     feature_states: str = Field(default="", description="Elasticsearch feature states to replace, separated by commas")
+    repository: RepositoryName = ""
     confirm: str = Field(default="", max_length=128, description="Name of the target cluster; required to replace")
 
 
@@ -158,9 +163,18 @@ class RestorePage(Document):
 @router.get("/snapshots", summary="The cluster's snapshots")
 @authorize_as(Permission.READ)
 async def list_snapshots(caller: ClusterDep) -> SnapshotPage:
-    """List all snapshots in Shardlift's repository, newest first."""
-    snapshots = await caller.service.snapshots.list(caller.cluster)
-    return SnapshotPage(total=len(snapshots), snapshots=snapshots)
+    """List the snapshots of all repositories, newest first. In a large listing, only the newest have `indices`."""
+    listing = await caller.service.snapshots.read_listing(caller.cluster)
+    return SnapshotPage(total=len(listing.snapshots), snapshots=listing.snapshots, errors=listing.errors)
+
+
+@router.get("/snapshots/{snapshot}", summary="One snapshot")
+@authorize_as(Permission.READ)
+async def show_snapshot(
+    caller: ClusterDep, snapshot: Annotated[str, Path(description="Name of the snapshot, or its ID")]
+) -> SnapshotDocument:
+    """Return a snapshot. By its name, this is cheap enough to poll. It has `indices` once it has ended."""
+    return SnapshotDocument.model_validate(await caller.service.snapshots.load(caller.cluster, snapshot))
 
 
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=build_body_spec(SnapshotBody))
@@ -168,11 +182,11 @@ async def list_snapshots(caller: ClusterDep) -> SnapshotPage:
 async def take_snapshot(caller: ClusterDep) -> SnapshotDocument:
     """Start a snapshot.
 
-    The request does not wait for the snapshot to finish. List the cluster's snapshots to check its status.
+    The request does not wait for the snapshot to finish. Get the snapshot by its name to check its status.
     """
     body = parse_native_body(SnapshotBody, caller.body)
     snapshot = await caller.service.snapshots.create(
-        caller.cluster, body.name, description=body.description, indices=body.indices
+        caller.cluster, body.name, description=body.description, indices=body.indices, repository=body.repository
     )
     return SnapshotDocument.model_validate(snapshot)
 
@@ -220,7 +234,13 @@ async def restore_snapshot(
     )
     renaming = parse_rename_template(body.rename)
     started = await caller.service.restores.start_restore(
-        caller.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming, options=options
+        caller.cluster,
+        snapshot,
+        into=body.into,
+        indices=body.indices,
+        renaming=renaming,
+        options=options,
+        safety_repository=body.repository,
     )
     return BegunDocument.model_validate(started)
 

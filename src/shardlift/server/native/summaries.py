@@ -11,7 +11,7 @@ from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.live_status import build_live_status
 from shardlift.summary.status_line import format_status_line
-from shardlift.summary.whole_upgrade import load_whole_upgrade
+from shardlift.summary.whole_upgrade import load_whole_path
 from shardlift.summary.wording import join_text
 
 
@@ -49,9 +49,10 @@ async def build_path_summary_document(service: Service, state: ClusterState, pat
         may_act=has_permission(Permission.RUN_TASKS),
         may_rebuild=has_permission(Permission.REBUILD_INDICES),
     )
-    if state.is_idle and state.task is not None and state.task.id == path.task_id:
+    last = state.undone_upgrade or state.task
+    if state.is_idle and (last is None or last.id == path.task_id or last.created_at < path.created_at):
         state = replace(state, path=path)
-        summary = add_aftermath(summary, state, await load_whole_upgrade(service, state))
+        summary = add_aftermath(summary, state, await load_whole_path(service, state, path))
     return SummaryDocument.model_validate(summary)
 
 

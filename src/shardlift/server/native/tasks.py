@@ -93,7 +93,6 @@ async def show_cluster(
     ] = None,
     *,
     has_via: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `via`")] = False,
-    snapshot: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `snapshot`")] = False,
     reindex: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `reindex`")] = False,
 ) -> ClusterDocument:
     """Return a cluster, with each node's process and reported version, and any spare nodes."""
@@ -104,7 +103,7 @@ async def show_cluster(
     if to is not None:
         upgrade = await service.upgrades.resolve(UpgradeRequest(cluster.id, to, reindex=reindex))
         document.hops_needed = len(upgrade.hops) or 1  # without an upgrade path, the check of a single hop explains why
-        document.upgrade_kind = upgrade.choose_kind(has_via=has_via, snapshot=snapshot)
+        document.upgrade_kind = upgrade.choose_kind(has_via=has_via)
     return document
 
 

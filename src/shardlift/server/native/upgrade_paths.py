@@ -3,6 +3,7 @@
 from typing import Annotated
 
 from fastapi import APIRouter, Query
+from pydantic import Field
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import UpgradePath
@@ -11,7 +12,7 @@ from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
 from shardlift.server.native.check_summaries import attach_summary
-from shardlift.server.native.schemas.checks import UpgradePathReportDocument
+from shardlift.server.native.schemas.checks import FindingDocument, UpgradePathReportDocument
 from shardlift.server.native.schemas.requests import AbortResponse, StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.summaries import build_live_status_document, build_path_summary_document
@@ -27,6 +28,8 @@ router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
 class StartedPathDocument(UpgradePathDocument, StartResponse):
     """An upgrade path that has just started."""
+
+    findings: list[FindingDocument] = Field(default=[], description="Without a task: the warnings of its initial check")
 
 
 class AbortedPathDocument(UpgradePathDocument, AbortResponse):
@@ -61,7 +64,7 @@ async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
     body = parse_native_body(UpgradePathBody, caller.body)
     report = await caller.service.upgrades.check(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
-    summary = await check_loader.summarize_upgrade_check(caller.service, caller.cluster, checks, snapshot=body.snapshot)
+    summary = await check_loader.summarize_upgrade_check(caller.service, caller.cluster, checks)
     return attach_summary(UpgradePathReportDocument.model_validate(report), summary)
 
 
@@ -71,7 +74,7 @@ async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     """Start an upgrade path.
 
     The response is sent after all checks, while the task of the first hop is RUNNING. The remaining hops start
-    automatically. If `snapshot` is true, the first task starts only after the snapshot has completed.
+    automatically. If old indices must be rebuilt first, there is no task yet.
     """
     service = caller.service
     body = parse_native_body(UpgradePathBody, caller.body)
@@ -79,7 +82,8 @@ async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     document = await _build_document(
         StartedPathDocument, service, await service.upgrade_paths.load_latest(caller.cluster)
     )
-    document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
+    document.findings = [FindingDocument.model_validate(warning) for warning in started.warnings]
+    document.snapshot_warnings = list_snapshot_warnings(started.checks)
     return document
 
 

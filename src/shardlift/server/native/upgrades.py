@@ -64,12 +64,10 @@ async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
     report = await service.check(build_upgrade_request(caller, body))
     named = bool(body.image)
     report = report if named else report.clear_findings_if_up_to_date()
-    summary = await check_loader.summarize_upgrade_check(
-        service, caller.cluster, [report], snapshot=body.snapshot, named=named
-    )
+    summary = await check_loader.summarize_upgrade_check(service, caller.cluster, [report], named=named)
     answer = attach_summary(UpgradeCheckAnswer.model_validate(report), summary)
     if report.plan is not None:
-        answer.snapshot_warnings = list_snapshot_warnings({caller.cluster.name: report}, snapshot=body.snapshot)
+        answer.snapshot_warnings = list_snapshot_warnings({caller.cluster.name: report})
     return answer
 
 
@@ -93,9 +91,9 @@ async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
     request = build_upgrade_request(caller, body)
     with summarize_refusal(caller, request):
         started = await caller.service.upgrades.start(request, caller.scope, kind=UpgradeKind.TASK)
-    assert started.task is not None, "only a group upgrade has no task"
+    assert started.task is not None, "only a group or a path can start without a task"
     document = StartedTaskDocument.from_task(started.task, caller.clock.now())
-    document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
+    document.snapshot_warnings = list_snapshot_warnings(started.checks)
     return await reveal_host_command(caller.service, started.task, document)
 
 

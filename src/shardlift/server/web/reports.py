@@ -1,12 +1,13 @@
 """Template context and downloadable reports for tasks and comparisons, used by the web UI and native API."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import convert_job_to_operation
+from shardlift.messages.formatting import format_duration
 from shardlift.model import Cluster, Task
 from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
@@ -22,6 +23,7 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_job
 from shardlift.summary.interruptions import build_interruption_segments, list_task_interruptions
 from shardlift.summary.phase import Phase
+from shardlift.summary.wording import text
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +73,34 @@ async def build_task_report(service: Service, task: Task) -> TaskReport:
     """Build a report of the task's current state."""
     state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
     values = await build_task_context(service, state, state.task or task)
+    values |= await _add_earlier_hops(service, state, state.task or task, values["timeline"])
     html = render_standalone_html(render_content("history.html", **values, report=True))
     return TaskReport(f"{state.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])
+
+
+async def _add_earlier_hops(
+    service: Service, state: ClusterState, task: Task, timeline: Sequence[history.HistoryEntry]
+) -> dict[str, object]:
+    """Return the timeline, the previous versions and the duration of the task's upgrade path, up to this task."""
+    hops = state.path.hops[: (state.path.find_hop_number(task.id) or 1) - 1] if state.path else ()
+    earlier = [await service.load_task(hop.task_id) for hop in hops if hop.task_id]
+    timelines = []
+    for hop in earlier:
+        past = replace(state, task=hop, target=state_loader.find_target_image(service, state.cluster, hop.image_id))
+        records = await summaries.load_task_audit_records(service, hop)
+        timelines.append(history.build_timeline(past, hop, records, await list_task_interruptions(service, hop)))
+    labeled = [
+        replace(entry, text=text("Hop {}: {}", number, entry.text))
+        for number, entries in reversed(list(enumerate([*timelines, timeline], 1)))
+        for entry in entries
+    ]
+    return {
+        "timeline": labeled if earlier else timeline,
+        "previous_versions": [node.from_version for hop in (*earlier, task) for node in hop.plan.nodes],
+        "path_duration": format_duration(((task.ended_at or state.now) - earlier[0].created_at).total_seconds())
+        if earlier
+        else "",
+    }
 
 
 def render_comparison(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> PageContent:

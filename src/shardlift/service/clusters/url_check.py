@@ -22,6 +22,7 @@ from shardlift.model import (
     Image,
     Observation,
     ObservedNode,
+    Severity,
     parse_size_setting,
 )
 from shardlift.model.requests import Intent, UpgradeRequest, build_upgrade_intent
@@ -33,6 +34,7 @@ from shardlift.planning.full_restart_options import validate_full_restart_option
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput
+from shardlift.planning.rules.fresh_snapshot import snapshot_possible
 from shardlift.planning.rules.registry import require_known_rules
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.references import add_known_releases
@@ -145,6 +147,9 @@ async def _check_hop(
 ) -> tuple[CheckReport, RuleInput]:
     rule_input = await build_rule_input(observation, None, cluster, image, intent)
     plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
+    if {finding.rule for finding in findings if finding.severity is Severity.BLOCK} == {snapshot_possible.id}:
+        waived = replace(rule_input, snapshot=False)  # the plan does not depend on the repository
+        plan, _, _ = await run_in_thread_if_large(observation, plan_and_forecast, waived)
     return CheckReport.from_findings(rule_input, findings, plan, forecast), rule_input
 
 

@@ -10,11 +10,13 @@ from functools import partial
 
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
 from shardlift.model.requests import PolicyChange
+from shardlift.service.tasks.held_canary_snapshot import require_fresh_snapshot
 from shardlift.service.tasks.policies import apply_policy_change
 from shardlift.store.cluster_status import advise_running_task
 from shardlift.store.jobs import JobStore
@@ -26,8 +28,7 @@ from shardlift.timing.clock import Clock
 class TaskControl:
     """A controller for operator requests on a task, such as pause and abort.
 
-    Each request is written to the task's database row, which the process running the task reads. `get_image` is a
-    function that looks up an image by ID.
+    Each request is written to the task's database row, which the process running the task reads.
     """
 
     def __init__(
@@ -35,14 +36,14 @@ class TaskControl:
         store: Store,
         clock: Clock,
         project_max: int,
-        get_image: Callable[[str], Image],
+        backend: ClusterBackend,
         create_claim: Callable[[Cluster], ClusterClaim],
     ) -> None:
         self._create_claim = create_claim
         self._store = store
         self._clock = clock
         self._project_max = project_max
-        self._get_image = get_image
+        self._backend = backend
 
     async def pause(self, task: Task) -> None:
         """Pause a RUNNING task before its next node, or immediately if its canary is waiting for approval."""
@@ -60,11 +61,14 @@ class TaskControl:
     async def approve(self, task: Task) -> None:
         """Approve the canary, so that it receives shards and the task continues.
 
-        The canary need not have rejoined yet. If the task has ended, this only lifts the canary's exclusion.
+        The canary need not have rejoined yet. If the task's snapshot is no longer fresh, the approval is pending until
+        the task has a new one. If the task has ended, this only lifts the canary's exclusion.
         """
-        is_held = is_canary_held(await self._store.load_cluster(task.cluster_id), task)
-        if is_held and await release_held_canary(self._store.database, task):
-            return
+        cluster = await self._store.load_cluster(task.cluster_id)
+        if is_canary_held(cluster, task):
+            await require_fresh_snapshot(self._store, self._backend, self._clock, cluster, task)
+            if await release_held_canary(self._store.database, task):
+                return
         if task.approved and task.status is not TaskStatus.RUNNING:
             return
         await require_task_in_progress(self._store, task, "approved")
@@ -73,9 +77,14 @@ class TaskControl:
                 f"task {task.id} has no canary to approve",
                 remedy="no approval is needed; the option --canary makes the first node of a new task a canary",
             )
-        if not task.approved:
-            await self._store.set_task_flags(task.id, approved=True, resumed_at=self._clock.now())
-            _require_not_rejected(await self._store.load_task(task.id), "approved")  # The first decision wins.
+        if task.approved or task.approval_pending:
+            return
+        now = self._clock.now()
+        if any(row.waits and row.waits.needs_snapshot_for_approval(now) for row in task.steps):
+            await self._store.set_task_flags(task.id, approval_pending=True, resumed_at=now)
+        else:
+            await self._store.set_task_flags(task.id, approved=True, resumed_at=now)
+        _require_not_rejected(await self._store.load_task(task.id), "approved")  # The first decision wins.
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
         """Change a task's policy.
@@ -133,7 +142,7 @@ class TaskControl:
         image: Image | None = None
         status = TaskStatus.PARTIAL_FAILED if task.completed else TaskStatus.FAILED
         with suppress(NotFoundError):
-            image = self._get_image(task.image_id)
+            image = self._backend.get_image(task.image_id)
         account = describe_partial_progress(task, task.completed, image)
         await JobStore(self._store.database).cancel_after_task(task.id, self._clock.now())
         await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")

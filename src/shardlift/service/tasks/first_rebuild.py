@@ -11,7 +11,7 @@ from shardlift.admission.admission import Admission
 from shardlift.errors import EngineError, RefusedError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, Finding, Rebuild, ReindexPlan, Severity
+from shardlift.model import Finding, Rebuild, ReindexPlan, Severity
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_command import format_upgrade_command
@@ -20,7 +20,6 @@ from shardlift.planning.rules.hosts import index_compatible, report_old_index
 from shardlift.planning.rules.rule_input import informs
 from shardlift.reindex.old_indices import find_old_indices
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
-from shardlift.snapshots.service import SnapshotService
 
 
 def is_old_index_block(finding: Finding) -> bool:
@@ -32,7 +31,6 @@ class FirstRebuildChecker:
     """Checks the rebuild before the first hop, without changing the cluster."""
 
     _admission: Admission
-    _snapshots: SnapshotService
 
     async def complete_findings(
         self, upgrade: ResolvedUpgrade, findings: Sequence[Finding], *, needs_downtime: bool
@@ -52,14 +50,8 @@ class FirstRebuildChecker:
         request = upgrade.request
         obstacles = {finding.subject: finding for finding in plan.findings if finding.subject not in old.plugin_indices}
         unmet = [finding for finding in plan.findings if finding.subject in old.plugin_indices]
-        needs_snapshot = any(finding.tag is FindingTag.SNAPSHOT_REQUIRED for finding in unmet)
-        steps = await self._list_prerequisites(upgrade.cluster, unmet)
-        working = replace(
-            request,
-            reindex=True,
-            system_indices=request.system_indices or bool(old.plugin_indices),
-            snapshot=request.snapshot or needs_snapshot,
-        )
+        steps = _list_prerequisites(unmet)
+        working = replace(request, reindex=True, system_indices=request.system_indices or bool(old.plugin_indices))
         remedy = _advise_upgrade(upgrade, working, steps, needs_downtime=needs_downtime) + old.alternatives
         rebuildable = {index.name for index in old.rebuildable}
         blocks = []
@@ -85,24 +77,25 @@ class FirstRebuildChecker:
         old = OldIndices(observation, image, secured=not get_cluster_type(cluster.driver).is_provisioned)
         system_indices = upgrade.request.system_indices or bool(old.plugin_indices)
         try:
-            return old, await find_old_indices(backend, cluster, image, system_indices=system_indices)
+            return old, await find_old_indices(
+                backend,
+                cluster,
+                image,
+                system_indices=system_indices,
+                snapshot_first=upgrade.request.snapshot is not False,
+            )
         finally:
             if system_indices:  # the plan has read files on the hosts
                 await self._admission.clean_up_hosts(cluster)
 
-    async def _list_prerequisites(self, cluster: Cluster, unmet: Sequence[Finding]) -> list[str]:
-        """Return one sentence for each unmet requirement. The command itself can take a missing snapshot."""
-        steps: dict[str, str] = {}
-        for finding in unmet:
-            reason = finding.cause or finding.reason
-            if finding.tag is not FindingTag.SNAPSHOT_REQUIRED:
-                steps.setdefault(reason, advise("{} ({}): {}", reason, finding.evidence, finding.remedy))
-            elif reason not in steps:
-                error = await self._snapshots.find_snapshot_blocker(cluster)
-                steps[reason] = (
-                    advise("{} ({}): {}", reason, error.message, error.remedy or "fix that") if error else ""
-                )
-        return list(filter(None, steps.values()))
+
+def _list_prerequisites(unmet: Sequence[Finding]) -> list[str]:
+    """Return one sentence for each unmet requirement."""
+    steps: dict[str, str] = {}
+    for finding in unmet:
+        reason = finding.cause or finding.reason
+        steps.setdefault(reason, advise("{} ({}): {}", reason, finding.evidence, finding.remedy))
+    return list(steps.values())
 
 
 def _report_delay(obstacle: Finding) -> Finding:

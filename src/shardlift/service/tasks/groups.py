@@ -1,7 +1,4 @@
-"""Upgrade groups: clusters that are upgraded in sequence, each with an optional snapshot first.
-
-A group consists of one upgrade path per cluster. A single upgrade that starts with a snapshot is a group of one.
-"""
+"""Upgrade groups: clusters that are upgraded in sequence. A group has one upgrade path per cluster."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

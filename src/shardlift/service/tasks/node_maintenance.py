@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 import structlog
 
 from shardlift.access.agencies import ACTION_BY_TASK_KIND
-from shardlift.access.audit import audit_ignored_rules, set_audit_action
+from shardlift.access.audit import audit_waivers, set_audit_action
 from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import check_with_downtime_alternative
 from shardlift.admission.checks.reports import CheckReport
@@ -47,7 +47,7 @@ class NodeMaintenance:
     async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
         set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
         if isinstance(request, RestartRequest):
-            audit_ignored_rules(request.ignore_rules)
+            audit_waivers(request.ignore_rules)
         cluster = await self._node_versions.refresh_versions(cluster)
         if isinstance(request, MigrateRequest):
             for new in await self._check_zones(cluster, request):

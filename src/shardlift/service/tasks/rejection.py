@@ -122,7 +122,8 @@ async def _require_canary_awaiting_approval(store: Store, task: Task) -> NodePla
         )
     await require_task_in_progress(store, task, "rejected")
     rejoins = task.get_node_steps(canary.name)[SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
-    if not rejoins or task.waits is None or task.waits.kind not in {WaitKind.APPROVAL, WaitKind.PAUSE}:
+    is_waiting = task.waits is not None and task.waits.kind in {WaitKind.APPROVAL, WaitKind.PAUSE}
+    if not (rejoins and (is_waiting or task.approval_pending)):
         raise make_rejection_error(
             canary,
             "it is not waiting for approval yet",

@@ -18,10 +18,9 @@ from shardlift.model import Cluster, Finding, Image, PlannedHop, Severity, TaskK
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Intent, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction, build_runbook
-from shardlift.planning.rules.rule_input import RuleInput, blocks
+from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.service.tasks.first_rebuild import FirstRebuildChecker, is_old_index_block
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
-from shardlift.snapshots.service import SnapshotService
 
 
 @dataclass(frozen=True)
@@ -32,7 +31,6 @@ class UpgradeChecker:
     """
 
     _admission: Admission
-    _snapshots: SnapshotService
 
     async def check(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
         """Check the upgrade and return a report for each hop.
@@ -43,22 +41,13 @@ class UpgradeChecker:
         first, *later = await self._check_hops(upgrade, as_path=as_path)
         if first.check.is_impossible:
             return first, *later
-        hops = (await self._check_first_rebuild(upgrade, first), *later)
-        return await self._mark_possible_snapshots(upgrade, hops)
-
-    async def _mark_possible_snapshots(
-        self, upgrade: ResolvedUpgrade, hops: tuple[HopReport, ...]
-    ) -> tuple[HopReport, ...]:
-        lacks_backup = [upgrade.request.reindex and bool(hop.new_names) and hop.not_in_snapshot != () for hop in hops]
-        if not any(lacks_backup) or await self._snapshots.find_snapshot_blocker(upgrade.cluster):
-            return hops
-        return tuple(replace(hop, can_snapshot=lacks) for hop, lacks in zip(hops, lacks_backup, strict=True))
+        return await self._check_first_rebuild(upgrade, first), *later
 
     async def _check_first_rebuild(self, upgrade: ResolvedUpgrade, report: HopReport) -> HopReport:
         check = report.check
         if report.hop.image not in upgrade.hops[:1]:  # a single task to a target that needs several
             return report
-        rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
+        rebuilds = FirstRebuildChecker(self._admission)
         findings, planned = await rebuilds.complete_findings(
             upgrade, check.findings, needs_downtime=check.needs_downtime
         )
@@ -66,7 +55,7 @@ class UpgradeChecker:
         report = replace(report, check=replace(check, findings=findings, plan=None if is_blocked else check.plan))
         if not upgrade.old_indices:
             return report
-        missing = () if upgrade.request.snapshot else check.snapshots.missing if check.snapshots else None
+        missing = () if check.repository else check.snapshots.missing if check.snapshots else None
         unsaved = None if missing is None else tuple(name for name in upgrade.old_indices if name in missing)
         hop = replace(report.hop, rebuild=upgrade.old_indices)
         return replace(report, hop=hop, not_in_snapshot=unsaved, rebuilds=planned)
@@ -75,7 +64,7 @@ class UpgradeChecker:
         """Give a refused start the same findings about old indices as a check."""
         if any(map(is_old_index_block, refusal.findings)) and (upgrade.needs_path or len(upgrade.hops) == 1):
             needs_downtime = any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in refusal.findings)
-            rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
+            rebuilds = FirstRebuildChecker(self._admission)
             findings, _ = await rebuilds.complete_findings(upgrade, refusal.findings, needs_downtime=needs_downtime)
             if blocking := tuple(finding for finding in findings if finding.severity is Severity.BLOCK):
                 refusal.findings = blocking
@@ -88,7 +77,7 @@ class UpgradeChecker:
         images = upgrade.require_upgrade_path() if as_path else (upgrade.target,)
         await require_idle_for_check(admission.create_claim(cluster))
         hosts = admission.backend.get_cluster_driver(cluster)
-        intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
+        intent = build_upgrade_intent(cluster, request)
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
         intent = await add_failed_comparisons(admission.store, cluster, hosts, intent)
         intent = replace(intent, rebuilds_first=bool(upgrade.old_indices))
@@ -98,13 +87,13 @@ class UpgradeChecker:
         if not as_path:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=rehearses))
             hop = PlannedHop(cluster.engine, cluster.version, images[0])
-            return (HopReport(hop, await self._add_snapshot_findings(upgrade, check), 0),)
+            return (HopReport(hop, check, 0),)
         check, rule_input = await check_cluster_and_hosts(
             admission.backend, admission.clock, cluster, images[0], intent
         )
         if rehearses:  # separately, because its results do not apply to the later hops
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=True))
-        return await self._add_later_hops(upgrade, await self._add_snapshot_findings(upgrade, check), rule_input)
+        return await self._add_later_hops(upgrade, check, rule_input)
 
     async def require_unblocked_path(
         self, upgrade: ResolvedUpgrade, ignored: list[Finding], cluster: Cluster, intent: Intent
@@ -144,26 +133,6 @@ class UpgradeChecker:
         with admission.activities.record(cluster.id):
             return await check_with_downtime_alternative(admission.backend, admission.clock, cluster, image, intent)
 
-    async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
-        findings = () if check.is_impossible else await self.find_snapshot_blockers(upgrade)
-        if not findings:
-            return check
-        restart = check.with_downtime and _add_blocking_findings(check.with_downtime, findings)
-        return replace(_add_blocking_findings(check, findings), with_downtime=restart)
-
-    async def find_snapshot_blockers(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
-        """Return the findings that would prevent the requested snapshot.
-
-        They are checked in advance, because the snapshot may start later, while no operator is watching.
-        """
-        error = await self._snapshots.find_snapshot_blocker(upgrade.cluster) if upgrade.request.snapshot else None
-        if error is None:
-            return ()
-        reason = "the pre-upgrade snapshot cannot start"
-        remedy = error.remedy or "repair the repository"
-        name = upgrade.cluster.name
-        return (blocks(name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
-
     async def build_runbook(self, upgrade: ResolvedUpgrade) -> tuple[RunbookAction, ...]:
         """Return the requests and commands for performing the upgrade manually.
 
@@ -172,9 +141,7 @@ class UpgradeChecker:
         cluster = upgrade.cluster
         request = upgrade.request
         admission = self._admission
-        intent = build_upgrade_intent(
-            cluster, request, snapshot_first=request.policy.downtime
-        )  # The first runbook step.
+        intent = replace(build_upgrade_intent(cluster, request), is_runbook=True)
         report, rule_input = await check_cluster_and_hosts(
             admission.backend, admission.clock, cluster, upgrade.target, intent
         )
@@ -187,7 +154,3 @@ class UpgradeChecker:
                 remedy="choose the strategy in_place or drain",
             )
         return await run_in_thread_if_large(rule_input.observation, build_runbook, rule_input, plan)
-
-
-def _add_blocking_findings(check: CheckReport, findings: tuple[Finding, ...]) -> CheckReport:
-    return replace(check, findings=(*check.findings, *findings), plan=None)

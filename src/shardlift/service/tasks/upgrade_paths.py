@@ -8,9 +8,8 @@ from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, Task, TaskStatus, UpgradePath, UpgradePathStatus
-from shardlift.model.job import JobKind
-from shardlift.model.reindexing import RebuildResult
+from shardlift.model import Cluster, Task, UpgradePath, UpgradePathStatus
+from shardlift.model.job import Job, JobKind
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
@@ -25,7 +24,6 @@ class UpgradePaths:
     _jobs: JobStore
     _clock: Clock
     _abort_task: Callable[[Task], Awaitable[None]]
-    _clean_up_hosts: Callable[[Cluster], Awaitable[None]]
 
     @needs_permission(Permission.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster) -> None:
@@ -65,12 +63,12 @@ class UpgradePaths:
         return tuple([(await self._store.load_cluster(job.cluster_id)).name for job in unstarted])
 
     @needs_permission(Permission.SEE)
-    async def list_rebuilds(self, path: UpgradePath) -> tuple[RebuildResult, ...]:
-        """Return the results of the path's rebuilds, and of those that an operator has requested while it waited."""
+    async def list_jobs(self, path: UpgradePath) -> list[Job]:
+        """Return the rebuilds that an operator has requested while the path waited, and then the path's own job."""
         until = path.ended_at or self._clock.now()
         requested = await self._jobs.list_for_cluster(path.cluster_id, JobKind.REINDEX)
         jobs = [job for job in reversed(requested) if path.created_at <= job.created_at <= until]
-        return tuple(result for job in filter(None, (*jobs, await self._jobs.get(path.id))) for result in job.results)
+        return [*jobs, *filter(None, [await self._jobs.get(path.id)])]
 
     @needs_permission(Permission.RUN_TASKS)
     async def resume(self, cluster: Cluster) -> UpgradePath:
@@ -90,11 +88,8 @@ class UpgradePaths:
         # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
         task = None if job is None or job.task_id is None else await self._store.load_task(job.task_id)
-        if task is not None and task.status is not TaskStatus.SUCCESS:
-            if task.can_continue and not task.aborting:
-                await self._abort_task(task)
-        elif job is not None and job.request.snapshot and not job.rebuilds:
-            await self._clean_up_hosts(cluster)  # they keep the next hop's packages during its snapshot
+        if task is not None and task.can_continue and not task.aborting:
+            await self._abort_task(task)
         return await self.load_latest(cluster)
 
     async def _has_unfinished_task(self, path: UpgradePath) -> bool:

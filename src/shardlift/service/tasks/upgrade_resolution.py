@@ -29,30 +29,23 @@ class ResolvedUpgrade:
     old_indices: tuple[str, ...] = ()
     rehearse: bool | None = None
 
-    def choose_kind(self, *, has_via: bool, snapshot: bool) -> UpgradeKind:
-        """Return the simplest kind for upgrading only this cluster with the given options.
+    def choose_kind(self, *, has_via: bool) -> UpgradeKind:
+        """Return the simplest kind for the upgrade.
 
         If no upgrade path exists, the kind defaults to TASK, so that the checks for a single task report why the target
         cannot be reached.
         """
-        if snapshot:
-            return UpgradeKind.GROUP
-        if has_via or len(self.hops) > 1:
-            return UpgradeKind.PATH
-        return UpgradeKind.GROUP if self.old_indices else UpgradeKind.TASK
+        return UpgradeKind.PATH if has_via or len(self.hops) > 1 or self.old_indices else UpgradeKind.TASK
 
     @property
     def kind(self) -> UpgradeKind:
         """The kind for the request's own options."""
-        return self.choose_kind(has_via=bool(self.request.via), snapshot=self.request.snapshot)
+        return self.choose_kind(has_via=bool(self.request.via))
 
     @property
     def needs_path(self) -> bool:
-        """Whether the upgrade must be checked as an upgrade path instead of a single task.
-
-        Unlike `kind`, this does not depend on whether a snapshot was requested.
-        """
-        return self.choose_kind(has_via=bool(self.request.via), snapshot=False) is UpgradeKind.PATH
+        """Whether the upgrade must be checked as an upgrade path. A single hop need not be, even after a rebuild."""
+        return bool(self.request.via) or len(self.hops) > 1
 
     def require_upgrade_path(self) -> tuple[Image, ...]:
         """Return the hops. Raises RefusedError if there are none."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from shardlift.access.audit import ACCEPTED, AuditLog, audit_ignored_rules, get_audit_entry, set_audit_action
+from shardlift.access.audit import ACCEPTED, AuditLog, audit_waivers, get_audit_entry, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import require_idle_for_check
@@ -43,8 +43,8 @@ _CONCURRENT_CHECKS = 4
 class StartedUpgrade:
     """The result of starting an upgrade.
 
-    A single task or an upgrade path sets `task`. A group sets `group_id` and `warnings` instead. `checks` holds the
-    check of each cluster's first hop, by cluster name.
+    `task` is None for a group, and for an upgrade path that starts with a rebuild. These have `warnings` instead.
+    `checks` holds the check of each cluster's first hop, by cluster name.
     """
 
     task: Task | None = None
@@ -152,14 +152,13 @@ class Upgrades:
         request = upgrade.request
         can_rehearse = request.rehearse is not False and not request.policy.is_operator_managed
         rehearse = can_rehearse and target_starts.id in request.ignore_rules
-        intent = build_upgrade_intent(upgrade.cluster, request, snapshot_first=request.snapshot)
+        intent = build_upgrade_intent(upgrade.cluster, request)
         cluster = await self._admission.verify_snapshot_repositories(upgrade.cluster, intent)
         return replace(upgrade, cluster=cluster, request=replace(request, rehearse=rehearse))
 
     @needs_permission(Permission.RUN_TASKS)
     async def build_runbook(self, request: UpgradeRequest) -> tuple[RunbookAction, ...]:
         """Return the requests and commands for performing a single-hop upgrade manually. Changes nothing."""
-        _reject_snapshot_option(request)
         return await self._checker.build_runbook(await self.resolve(request))
 
     # Starting upgrades
@@ -175,19 +174,19 @@ class Upgrades:
     ) -> StartedUpgrade:
         """Check and start the upgrade of one cluster. Raises RefusedError, or BusyError if other work is running.
 
-        An upgrade that starts with a snapshot or a rebuild is queued as a group of one. Otherwise, this returns when
-        all hosts are prepared, or when `deadline` expires.
+        An upgrade that starts with a rebuild is queued without a task. Otherwise, this returns when all hosts are
+        prepared, or when `deadline` expires.
         """
-        if kind is UpgradeKind.TASK:
-            _reject_snapshot_option(request)
         cluster = await self._admission.store.load_cluster(request.cluster_id, project_id)
         _audit_start(cluster, kind or UpgradeKind.TASK)
         _authorize_job(request)
         upgrade = await self._resolve(cluster, request, store=True)
-        kind = upgrade.kind if kind is None or request.snapshot else kind
+        kind = kind or upgrade.kind
         _audit_start(cluster, kind)
-        if kind is UpgradeKind.GROUP or (kind is UpgradeKind.PATH and upgrade.old_indices):
-            return await self.start_group([request])
+        if kind is UpgradeKind.PATH and upgrade.old_indices:
+            accepted, started = await self._check_before_queueing([request])
+            await self._store_jobs(await self._prepare_jobs(accepted), accepted)
+            return started
         await self._require_startable(upgrade)
         try:
             return await self._start_first_task(upgrade, kind, deadline)
@@ -236,11 +235,18 @@ class Upgrades:
 
         If any cluster cannot start now, store nothing and raise its error, or a RefusedError with all findings.
         """
+        accepted, started = await self._check_before_queueing(requests)
+        return replace(started, group_id=await self.enqueue(accepted))
+
+    async def _check_before_queueing(
+        self, requests: Sequence[UpgradeRequest]
+    ) -> tuple[list[UpgradeRequest], StartedUpgrade]:
+        """Return the requests with the findings that they may ignore, and the results of their checks."""
         for request in requests:
             _authorize_job(request)
         results = await self._check_group(requests, lambda _done: None, starting=True)
         if blocked := [result for result in results if not result.is_ready]:
-            _audit_start(blocked[0].cluster, UpgradeKind.GROUP)
+            _audit_start(blocked[0].cluster, UpgradeKind.PATH)
             raise make_group_error(blocked, single_cluster=len(results) == 1)
         checks = {result.cluster.name: result.hops[0].check for result in results}
         accepted = [
@@ -252,7 +258,7 @@ class Upgrades:
             )
             for request, result in zip(requests, results, strict=True)
         ]
-        return StartedUpgrade(None, await self.enqueue(accepted), list_warnings(results), checks)
+        return accepted, StartedUpgrade(warnings=list_warnings(results), checks=checks)
 
     @needs_permission(Permission.RUN_TASKS)
     async def enqueue(self, requests: Sequence[UpgradeRequest], *, group_id: str | None = None) -> str:
@@ -260,25 +266,32 @@ class Upgrades:
 
         Returns the group ID, which defaults to the ID of the first job. Each cluster gets an audit record.
         """
+        jobs = await self._prepare_jobs(requests)
+        group_id = group_id or jobs[0].id
+        await self._store_jobs([replace(job, group_id=group_id) for job in jobs], requests)
+        if (audit_entry := get_audit_entry()) is not None:
+            for job in jobs[:-1]:  # The request's own audit record covers the last cluster.
+                await self._audit.record(replace(audit_entry, cluster_id=job.cluster_id), ACCEPTED)
+        return group_id
+
+    async def _prepare_jobs(self, requests: Sequence[UpgradeRequest]) -> list[Job]:
+        """Return a job without a task for each request. Each waits for the one before it."""
         clusters = await self._load_group_clusters(requests)
         jobs = list[Job]()
         for index, (cluster, request) in enumerate(zip(clusters, requests, strict=True)):
-            _audit_start(cluster, UpgradeKind.GROUP)
+            _audit_start(cluster, UpgradeKind.PATH)
             _authorize_job(request)
             upgrade = await self._resolve(cluster, request, store=True)
             await self._require_startable(upgrade)
             require_not_busy(upgrade.cluster)
-            if findings := await self._checker.find_snapshot_blockers(upgrade):
-                raise RefusedError(f"cluster {cluster.name} cannot take its snapshot", findings)
             job = self._make_job(upgrade)
-            group_id = group_id or job.id
-            job = replace(job, group_id=group_id)
             jobs.append(replace(job, after=jobs[-1].id, waits=make_queue_wait(clusters[index - 1])) if index else job)
+        return jobs
+
+    async def _store_jobs(self, jobs: Sequence[Job], requests: Sequence[UpgradeRequest]) -> None:
+        for request in requests:  # first, because the jobs read it from the cluster
+            await self._admission.store_repository_choice(request.cluster_id, request)
         await self._jobs.add(*jobs)
-        if (audit_entry := get_audit_entry()) is not None:
-            for member in clusters[:-1]:  # The request's own audit record covers the last cluster.
-                await self._audit.record(replace(audit_entry, cluster_id=member.id), ACCEPTED)
-        return group_id or jobs[0].id
 
     async def _load_group_clusters(self, requests: Sequence[UpgradeRequest]) -> list[Cluster]:
         clusters = [await self._admission.store.load_cluster(request.cluster_id) for request in requests]
@@ -303,7 +316,8 @@ class Upgrades:
         cluster = upgrade.cluster
         now = self._admission.clock.now()
         images = tuple(image.id for image in upgrade.require_upgrade_path())
-        request = replace(upgrade.request, accepted_findings=upgrade.request.accepted_findings or ())
+        # The later hops use the cluster's stored repository, which an operator can still change.
+        request = replace(upgrade.request, accepted_findings=upgrade.request.accepted_findings or (), repository="")
         return Job(str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, request, now, images=images)
 
 
@@ -320,7 +334,7 @@ def _authorize_job(request: UpgradeRequest) -> None:
 
     The runner does not check permissions again when it runs the job.
     """
-    audit_ignored_rules(request.ignore_rules)
+    audit_waivers(request.ignore_rules, snapshot=request.snapshot)
     authorize_policy(request.policy)
     if request.reindex:
         require_permission(Permission.REBUILD_INDICES)
@@ -331,9 +345,3 @@ def _authorize_job(request: UpgradeRequest) -> None:
             value=True,
             remedy="also enable reindex",
         )
-
-
-def _reject_snapshot_option(request: UpgradeRequest) -> None:
-    if request.snapshot:
-        remedy = "send the same body to `route` instead, which takes the snapshot and then starts the task"
-        raise UsageError("this call does not take a snapshot", field="snapshot", value=True, remedy=remedy)

@@ -85,6 +85,24 @@ class ActiveTaskSummarizer(TaskSummarizer):
         headline = text("{}: preparing the hosts for the {}", self._cluster_name, self._kind_label)
         return self._build_summary(headline, now, phase_fact, self._make_action(ActionKind.PAUSE))
 
+    def summarize_snapshot(self) -> Summary:
+        wait = self.task.waits
+        assert wait is not None, "a task in this phase has a wait reason"
+        until = "The canary receives no shards until then" if wait.is_for_canary else "No node stops until then"
+        actions = [self._make_action(ActionKind.PAUSE)]
+        if self.cluster_state.can_reject and (canary := self.task.plan.canary):
+            actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary.name))))
+        return self._build_summary(
+            text(
+                "{}: waiting for a snapshot before the {}",
+                self._cluster_name,
+                "approval" if wait.is_for_canary else self._kind_label,
+            ),
+            as_message(f"Waiting for {wait.reason}."),
+            Fact("Nodes remaining", str(self._remaining_nodes), until),
+            *actions,
+        )
+
     def summarize_running_task(self) -> Summary:
         cluster_state = self.cluster_state
         if not self._wording.is_node_by_node:

@@ -2,16 +2,24 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from datetime import datetime
 
-from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import Remedy, read_remedy
 from shardlift.messages.scripts import is_script
 from shardlift.model import SubStep, TaskKind, Wait, make_pause_wait
+from shardlift.model.backups import REPOSITORY
 from shardlift.model.snapshot import RUNNING_SNAPSHOT
-from shardlift.model.wait import CONNECTION_PROBLEM, IS_REPLICATED, SINGLE_COPIES
+from shardlift.model.wait import (
+    CONNECTION_PROBLEM,
+    IS_REPLICATED,
+    REPOSITORY_FAILURE,
+    SINGLE_COPIES,
+    SNAPSHOT_EXPIRES_AT,
+    SNAPSHOT_OBSTACLE,
+)
 from shardlift.planning.gates import GATES
-from shardlift.planning.snapshots import find_repository_obstacle
+from shardlift.planning.repositories import choose_repository
 from shardlift.summary.data import ActionKind, Fact, Summary, SummaryAction
 from shardlift.summary.facts import (
     describe_last_snapshot,
@@ -145,7 +153,8 @@ class WaitingTaskSummarizer(TaskSummarizer):
         reason = "Approve or reject the canary" if can_reject else "Approve the canary"
         reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
-        gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final else ""
+        takes_snapshot = self.task.waits is not None and self.task.waits.needs_snapshot_for_approval(cluster_state.now)
+        gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final and not takes_snapshot else ""
         obstacle = self._find_snapshot_obstacle()
         take = command("shardlift snapshot create {}", self._cluster_name)
         remedy = self._describe_running_snapshot() or (
@@ -153,13 +162,21 @@ class WaitingTaskSummarizer(TaskSummarizer):
             if obstacle
             else f"To take a snapshot first, run `{take}`"
         )
-        actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone. {remedy}")]
+        concern = self._describe_snapshot_concern()
+        actions = [replace(approve, confirmation=f"{gap}, and approval cannot be undone. {remedy}" if gap else concern)]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
             detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)
         if not is_final:
             return self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
+        if takes_snapshot:
+            detail = join_text(
+                (detail, "An approval first takes a new snapshot, and takes effect when that is complete.")
+            )
+        detail = join_text((detail, as_message(to_sentence(concern)) if concern else ""))
+        if (known := evidence.get(SNAPSHOT_OBSTACLE)) and not (concern or gap):
+            detail = join_text((detail, as_message(f"A later approval takes no new snapshot, because {known}.")))
         if not obstacle:
             cluster_id = cluster_state.cluster.id
             actions.append(SummaryAction(ActionKind.TAKE_SNAPSHOT, "Take a snapshot", take, cluster_id=cluster_id))
@@ -169,6 +186,15 @@ class WaitingTaskSummarizer(TaskSummarizer):
         summary = self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         facts = (*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
         return replace(summary, facts=facts, detail_commands=(take,) if gap and not obstacle else ())
+
+    def _describe_snapshot_concern(self) -> str:
+        """Say why an approval will take no new snapshot although one is due, or that the new version cannot."""
+        evidence = {} if self.task.waits is None else self.task.waits.evidence
+        expiry, obstacle = evidence.get(SNAPSHOT_EXPIRES_AT), evidence.get(SNAPSHOT_OBSTACLE)
+        if obstacle and self.cluster_state.now >= datetime.fromisoformat(str(expiry)):
+            return f"An approval accepts the older snapshot. Shardlift cannot take a new one, because {obstacle}"
+        failure = evidence.get(REPOSITORY_FAILURE)
+        return f"New snapshots can fail after the approval, because {failure}" if failure else ""
 
     def _describe_running_snapshot(self) -> str:
         """Describe the snapshot that an approval would wait for. An unattended task's record may be out of date."""
@@ -184,11 +210,9 @@ class WaitingTaskSummarizer(TaskSummarizer):
             return "another snapshot is running"
         if coverage is None or coverage.missing is None:
             return "it could not read the repositories"
-        cluster = self.cluster_state.cluster
-        is_provisioned = get_cluster_type(cluster.driver).is_provisioned
-        return coverage.obstacle or find_repository_obstacle(
-            coverage.repositories, cluster.snapshots.bucket, is_provisioned=is_provisioned
-        )
+        default = self.task.plan.snapshot.repository if self.task.plan.snapshot else REPOSITORY
+        choice = choose_repository(self.cluster_state.cluster, coverage.repositories, default=default)
+        return coverage.obstacle or choice.problem
 
     def summarize_manual_step(self) -> Summary:
         wait = self.task.waits

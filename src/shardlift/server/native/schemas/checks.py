@@ -189,7 +189,7 @@ class LastSnapshotsDocument(Document):
     indices: int = Field(description="Number of indices in the cluster")
     missing: list[str] | None = Field(description="Indices without a complete snapshot; null if unknown")
     oldest: str | None = Field(description="The index whose newest snapshot is the oldest; null if unknown")
-    oldest_at: Timestamp | None = Field(description="ISO 8601, UTC; when that snapshot ended")
+    oldest_at: Timestamp | None = Field(description="ISO 8601, UTC; when that snapshot started")
     failed_repositories: list[str] = make_nested_field(
         "failed", "Repositories that failed their latest verification; their snapshots do not count"
     )
@@ -274,9 +274,6 @@ class HopReportDocument(Document):
     cannot_rebuild: list[str] = Field(default=[], description="Those of them that Shardlift cannot rebuild")
     new_names: list[str] = Field(default=[], description="The names that a rebuild gives the others")
     rollovers: list[str] = Field(default=[], description="The aliases and data streams that it rolls over first")
-    can_snapshot: bool = Field(
-        default=False, description="Whether the request would rebuild an index without a backup, and can take one"
-    )
     findings: list[FindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"

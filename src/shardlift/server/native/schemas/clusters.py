@@ -98,8 +98,8 @@ class ClusterDocument(Document):
     )
     upgrade_kind: str | None = Field(
         default=None,
-        description="How to start the upgrade to the image `to`: task (POST upgrade), path (POST route) or group "
-        "(POST groups); null without `to`",
+        description="How to start the upgrade to the image `to`: task (POST upgrade) or path (POST route); null "
+        "without `to`",
     )
 
     @classmethod
@@ -126,7 +126,8 @@ class SnapshotDocument(Document):
     """One snapshot."""
 
     snapshot_id: str = Field(validation_alias="id", description="Snapshot ID, the same as in the CSS API")
-    name: str = make_nested_field("observed.name", "Its name, also in the engine's repository `shardlift`")
+    name: str = make_nested_field("observed.name", "Its name in the repository")
+    repository: str = make_nested_field("observed.repository", "The repository that has it")
     state: str = make_nested_field("observed.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
@@ -154,7 +155,10 @@ class SnapshotDocument(Document):
         "Engine version that a restore may need, if it was taken during an upgrade or is newer than a node; otherwise "
         "empty. Such a snapshot does not count for a rollback",
     )
-    indices: list[str] = make_nested_field("observed.indices", "Names of the indices in it")
+    indices: list[str] | None = make_nested_field(
+        "observed.indices",
+        "Names of the indices in it; null if they were not read, as for the older ones in a large listing",
+    )
     shards: int = make_nested_field("observed.shards", "Total number of shards")
     failed_shards: int = make_nested_field("observed.failed_shards", "Number of missing shards")
     started_at: Timestamp | None = make_nested_field("observed.started_at", "ISO 8601, UTC")

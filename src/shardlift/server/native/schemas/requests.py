@@ -125,12 +125,24 @@ IgnoredRules = Annotated[
 ]
 
 
+RepositoryName = Annotated[
+    str,
+    Field(max_length=255, description="The repository for this and all later snapshots; empty for the usual choice"),
+]
+
+
 class RuleOptionsBody(RequestBody):
     """The request fields for `RuleOptions`, shared by all check and upgrade requests."""
 
     backup_check: LenientBool = Field(
         default=False, description="Refuse unless every index is in a successful snapshot"
     )
+    snapshot: LenientBool | None = Field(
+        default=None,
+        description="false waives the snapshots before the irreversible steps; true defers `backup_check` until after "
+        "the first",
+    )
+    repository: RepositoryName = ""
     load_check: LenientBool = Field(default=False, description="Refuse while the nodes are under load")
     batch_size: int = Field(
         default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
@@ -152,9 +164,6 @@ class UpgradeOptionsBody(RuleOptionsBody):
 
     image: ImageRef = Field(description="Target image: `opensearch:3.4.0` or an image ID")
     strategy: Strategy | None = Field(default=None, description="The strategy; defaults to the cluster's")
-    snapshot: LenientBool = Field(
-        default=False, description="Take a snapshot first; only supported by `route` and `groups`"
-    )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
     rehearse: LenientBool | None = Field(
         default=None,

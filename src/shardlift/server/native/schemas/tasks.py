@@ -173,14 +173,21 @@ class TaskHead(Document):
     paused: bool = Field(description="Whether it pauses before the next node")
     at_rest: bool = Field(description="Whether it is idle between two nodes")
     approved: bool = Field(description="Whether its canary can receive shards")
+    approval_pending: bool = Field(description="Whether its canary is approved, but a new snapshot must come first")
+    snapshot: Annotated[bool, BeforeValidator(lambda option: option is not False)] = make_nested_field(
+        "plan.rule_options.snapshot", "false if its request has waived the snapshots"
+    )
+    repository: str = make_nested_field(
+        "plan.snapshot.repository", "Where it takes its snapshots; empty if it takes none", default=""
+    )
     warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
     findings: list[FindingDocument] = make_nested_field(
         "plan.findings", "The warnings of its initial check", default=[]
     )
     stages: list[Text] = make_nested_field(
-        "plan.stages", "One line for each stage before it started, such as its snapshot and rehearsal", default=[]
+        "stages", "One line for each finished stage, such as its rehearsal and its snapshots", default=[]
     )
-    stage_results: list[StageDocument] = make_nested_field("plan.stages", "The same stages, as fields", default=[])
+    stage_results: list[StageDocument] = make_nested_field("stages", "The same stages, as fields", default=[])
     ignored_rules: list[str] = make_nested_field(
         "plan.rule_options.ignore_rules", "The rules that its request ignored", default=[]
     )

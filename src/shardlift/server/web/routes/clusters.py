@@ -1,8 +1,9 @@
 """Web UI routes for one cluster: status, repairs, upgrade path, snapshots, index rebuilds and removal."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
+from typing import Any
 from urllib.parse import urlencode
 
 from fastapi import APIRouter, HTTPException
@@ -40,6 +41,7 @@ from shardlift.summary.wording import NOUNS
 router = APIRouter()
 
 _TASKS_SHOWN = 10
+_REBUILD_FIELDS = ("system_indices", "no_snapshot", "repository")
 _RESTORES_SHOWN = 3  # limit for finished restores
 _RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 _JOIN_TIMEOUT_S = 300.0
@@ -198,8 +200,12 @@ async def _render_snapshots(
     async def fetch_snapshots(_last: object) -> tuple[tuple[Snapshot, ...], tuple[SnapshotRestoreState, ...], str]:
         snapshots: tuple[Snapshot, ...] = ()
         try:
-            snapshots = await visit.service.snapshots.list(cluster)
-            return snapshots, (await visit.service.restores.list_restores(cluster)).restores, ""
+            listing = await visit.service.snapshots.read_listing(cluster)
+            snapshots = listing.snapshots
+            unread = "; ".join(
+                f"repository {name} could not be read: {cause}" for name, cause in listing.errors.items()
+            )
+            return snapshots, (await visit.service.restores.list_restores(cluster)).restores, unread
         except ShardliftError as error:
             return snapshots, (), error.message
 
@@ -238,7 +244,9 @@ async def take_snapshot(visit: VisitorDep, name: str) -> Response:
     form = Form(visit.form)
     snapshot_name = form["name"] or f"snapshot-{visit.service.clock.now():%Y%m%d-%H%M%S}"
     try:
-        await visit.service.snapshots.create(cluster, snapshot_name, indices=form["indices"])
+        await visit.service.snapshots.create(
+            cluster, snapshot_name, indices=form["indices"], repository=form["repository"]
+        )
     except ShardliftError as error:
         form.add_error(visit, error, "name", "indices")
         return render_full_page(visit, await _render_snapshots(visit, cluster, form), status=form.status)
@@ -268,9 +276,7 @@ async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
 
 @router.get("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)
-async def plan_rebuilds(
-    visit: VisitorDep, name: str, image: str = "", system_indices: str = "", job: str = ""
-) -> HTMLResponse:
+async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", job: str = "") -> HTMLResponse:
     """Show the old indices. `job` is the operation of a rebuild that has just ended."""
     cluster = await visit.load_cluster(name)
     service = visit.service
@@ -280,8 +286,9 @@ async def plan_rebuilds(
     try:
         if form["image"]:
             target = service.backend.get_target_image(cluster, form["image"])
-            form.values = {"image": target.reference, "system_indices": system_indices}
-            plan = await service.reindexing.plan(cluster, target, system_indices=system_indices == "yes")
+            given = visit.request.query_params
+            form.values = {"image": target.reference} | {key: given[key] for key in _REBUILD_FIELDS if given.get(key)}
+            plan = await service.reindexing.plan(cluster, target, **_parse_rebuild_options(given))
     except ShardliftError as error:
         form.add_error(visit, error, "image")
     may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
@@ -294,15 +301,22 @@ async def plan_rebuilds(
     )
 
 
+def _parse_rebuild_options(given: Mapping[str, str]) -> dict[str, Any]:
+    system_indices, no_snapshot, repository = (given.get(key, "") for key in _REBUILD_FIELDS)
+    return {"system_indices": system_indices == "yes", "snapshot": no_snapshot != "yes", "repository": repository}
+
+
 @router.post("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)  # operators can see the form, but the service denies them
-async def rebuild(visit: VisitorDep, name: str, image: str = "", system_indices: str = "") -> Response:
+async def rebuild(visit: VisitorDep, name: str, image: str = "") -> Response:
     cluster = await visit.load_cluster(name)
     query = urlencode({"image": image})
     target = visit.service.backend.get_target_image(cluster, image)
     # Set the action first, so that a denial is audited with it too.
     set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
-    operation = await visit.service.reindexing.start(cluster, target, system_indices=system_indices == "yes")
+    operation = await visit.service.reindexing.start(
+        cluster, target, **_parse_rebuild_options(visit.request.query_params)
+    )
     here = f"/clusters/{cluster.id}"
     job = WebJob(
         f"Rebuilding the old indices of {cluster.name}",

@@ -216,11 +216,11 @@ async def show_choices(visit: VisitorDep, task_id: str) -> HTMLResponse:
 @router.get("/tasks/{task_id}/approve")
 @authorize_as(Service.approve)
 async def confirm_approval(visit: VisitorDep, task_id: str) -> Response:
-    """Prompt the user to confirm a canary approval if the cluster could not be restored from snapshots."""
+    """Prompt the user to confirm a canary approval that lacks a fresh snapshot, or a working repository."""
     state, task = await _load_task_state(visit, task_id)
-    if not _needs_confirmation(state):
+    if not (choices := await _list_confirmation_choices(visit, state, task)):
         return RedirectResponse(f"/tasks/{task.id}", 303)
-    return await _render_confirmation(visit, state, task, Form({}))
+    return _render_confirmation(visit, state, task, choices, Form({}))
 
 
 @router.post("/tasks/{task_id}/do/approve")
@@ -231,42 +231,42 @@ async def approve(visit: VisitorDep, task_id: str) -> Response:
     The requirement is checked here too, because the request may come from a stale page that did not prompt for it.
     """
     (state, task), form = await _load_task_state(visit, task_id), Form(visit.form)
-    if form["sure"] == "yes" or not _needs_confirmation(state):
+    if form["sure"] == "yes" or not (choices := await _list_confirmation_choices(visit, state, task)):
         return await act(visit, task_id, "approve")
     set_audit_action("approve", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
     error = UsageError("this approval cannot be undone", field="sure", remedy="select the checkbox to confirm")
     form.add_error(visit, error, "sure")
-    return await _render_confirmation(visit, state, task, form)
+    return _render_confirmation(visit, state, task, choices, form)
 
 
-def _needs_confirmation(state: ClusterState) -> bool:
-    is_upgrade = state.task is not None and state.task.kind is TaskKind.UPGRADING
-    return is_upgrade and state.can_approve and bool(describe_insufficient_snapshots(state.snapshots))
-
-
-async def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: Form) -> HTMLResponse:
-    choice = MenuAction(
-        "approve",
-        "Approve the canary without a snapshot",
-        describe_point_of_no_return(state.snapshots, state.now),
-        "Approve the canary",
-        f"/tasks/{task.id}/do/approve",
-        confirmation_label="Yes, although this upgrade can never be undone",
-    )
-    choices = [*await _list_snapshot_choices(visit, state), choice]
-    values = {"menu_actions": choices, "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
-    return form.render_page(visit, "actions.html", cluster_state=state, **values)
-
-
-async def _list_snapshot_choices(visit: Visitor, state: ClusterState) -> list[MenuAction]:
-    """Return the offer to take a snapshot, if the summary makes it."""
+async def _list_confirmation_choices(visit: Visitor, state: ClusterState, task: Task) -> list[MenuAction]:
+    """Return the summary's offer to take a snapshot, and the approval. Return nothing if that needs no confirmation."""
+    if task.kind is not TaskKind.UPGRADING or not state.can_approve:
+        return []
     summary = await summaries.summarize_cluster(visit.service, state, may_act=True, may_rebuild=False)
+    takes_snapshot = any(row.waits and row.waits.needs_snapshot_for_approval(state.now) for row in task.steps)
+    consequence = describe_point_of_no_return(state.snapshots, state.now)
+    if describe_insufficient_snapshots(state.snapshots) and not takes_snapshot:
+        title, label = "Approve the canary without a snapshot", "Yes, although this upgrade can never be undone"
+    elif concern := next((action.confirmation for action in summary.actions if action.confirmation), ""):
+        title, label, consequence = "Approve the canary", "Yes, I accept this risk", f"{concern}. {consequence}"
+    else:
+        return []
     explanation = "The old version can restore a snapshot that ends before the approval takes effect."
-    return [
+    offers = [
         MenuAction("snapshot", "Take a snapshot first", explanation, action.label, build_button(action).url, post=False)
         for action in summary.actions
         if action.kind is ActionKind.TAKE_SNAPSHOT
     ]
+    url = f"/tasks/{task.id}/do/approve"
+    return [*offers, MenuAction("approve", title, consequence, "Approve the canary", url, confirmation_label=label)]
+
+
+def _render_confirmation(
+    visit: Visitor, state: ClusterState, task: Task, choices: list[MenuAction], form: Form
+) -> HTMLResponse:
+    values = {"menu_actions": choices, "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
+    return form.render_page(visit, "actions.html", cluster_state=state, **values)
 
 
 def render_actions_page(visit: Visitor, state: ClusterState, form: Form, back: str, only: str = "") -> HTMLResponse:

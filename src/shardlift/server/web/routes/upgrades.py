@@ -40,11 +40,11 @@ from shardlift.summary.phase import Phase
 
 router = APIRouter()
 
-_FLAGS = (*RULE_FLAGS, "snapshot", "reindex", "system_indices")  # checkboxes named after request fields
+_FLAGS = (*RULE_FLAGS, "reindex", "system_indices")  # checkboxes named after request fields
 # `chosen` marks a submitted form, in which a missing checkbox means no.
 FIELDS = (
     "image", "chosen", "canary", "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed", "downtime",
-    "ignore_rules",
+    "ignore_rules", "no_snapshot", "repository",
 )  # fmt: skip
 _BATCH_MAX = 1000
 
@@ -85,6 +85,8 @@ def parse_upgrade_form(service: Service, cluster: Cluster, form: Form) -> Upgrad
         form["image"],
         None if downtime and strategy is cluster.strategy else strategy,  # the form always sends a strategy
         **flags,
+        snapshot=False if form["no_snapshot"] == "yes" else None,
+        repository=form["repository"],
         batch_size=int(batch),
         ignore_rules=form.ignored_rules,
         policy=replace(form.parse_policy(), by_hand=by_hand, downtime=downtime),
@@ -141,9 +143,8 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
     plan = hops[0].check.plan
     checks = [hop.check for hop in hops]
     return values | {
-        "summary": await check_loader.summarize_upgrade_check(
-            service, cluster, checks, snapshot=form["snapshot"] == "yes"
-        ),
+        "summary": await check_loader.summarize_upgrade_check(service, cluster, checks),
+        "repository": checks[0].repository,
         "ready": not any(hop.blocking for hop in hops),
         "warnings": check_summary.list_other_warnings(cluster, findings),
         "chart": None if plan is None else build_plan_chart(plan, estimate_batch_durations_s(plan, node_s)),
@@ -197,8 +198,8 @@ async def show_commands(visit: VisitorDep, name: str) -> HTMLResponse:
     cluster = await visit.load_cluster(name)
     form = build_upgrade_form(cluster, visit.request.query_params)
     request = parse_upgrade_form(visit.service, cluster, form)
-    actions = await visit.service.upgrades.build_runbook(replace(request, snapshot=False))
-    values = {"actions": actions, "back_url": _build_plan_url(cluster, form), "snapshot": request.snapshot}
+    actions = await visit.service.upgrades.build_runbook(request)
+    values = {"actions": actions, "back_url": _build_plan_url(cluster, form)}
     return render_full_page(visit, render_content("commands.html", cluster=cluster, **values))
 
 
@@ -218,13 +219,13 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
         if parse_upgrade_form(service, cluster, build_upgrade_form(cluster, planned)) != request:
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         # The job prepares the hosts itself, so the response is quick unless the request ignores the rehearsal's rule.
-        if request.snapshot or (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
+        if (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
             await service.upgrades.start(request, visit.user.project_id)
             return redirect_after_change(visit, f"/clusters/{cluster.id}")
 
         async def start() -> Task:
             task = (await service.upgrades.start(request, visit.user.project_id)).task
-            assert task is not None, "only a group upgrade has no task"
+            assert task is not None, "only a rebuild precedes the first task"
             return task
 
         return await start_task(visit, cluster, _build_plan_url(cluster, form), start)

@@ -113,6 +113,9 @@ def build_timeline(
 def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
     """Yield (label, value) pairs that describe a task's plan and policy."""
     yield from _describe_plan(task.plan)
+    if task.plan.rule_options.snapshot is False:
+        yield "Snapshot", "Waived"
+    yield from ((stage.name, stage.text) for stage in task.snapshot_stages)
     if task.policy.canary:
         yield "Canary", _describe_canary_state(task)
     yield from _describe_policy(task.policy)
@@ -123,6 +126,8 @@ def _describe_canary_state(task: Task) -> str:
         return "Approved" if task.approved else "Rejected"
     if not task.can_continue:
         return "Not approved"
+    if task.approval_pending:
+        return "Approved, after a new snapshot"
     is_waiting = task.status is TaskStatus.RUNNING and any(
         row.waits and row.waits.kind is WaitKind.APPROVAL for row in task.steps
     )
