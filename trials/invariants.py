@@ -19,6 +19,7 @@ from shardlift.simulator.world import SimWorld
 from trials.canaries import CanaryInvariant
 from trials.process import SimulatedProcess
 from trials.redundancy import MoveInvariant
+from trials.snapshot_ledger import FreshSnapshotInvariant, SnapshotLedger
 from trials.virtual_time import VirtualClock
 
 # For this long after a fault, the cluster may still report its previous state.
@@ -65,11 +66,13 @@ class Invariants:
     on_violation: Callable[[], None] = lambda: None
     moves: MoveInvariant = field(init=False)
     canary: CanaryInvariant = field(init=False)
+    snapshots: FreshSnapshotInvariant = field(init=False)
     _reader: sqlite3.Connection | None = None
 
     def __post_init__(self) -> None:
         self.moves = MoveInvariant(self.world, self.report_violation)
         self.canary = CanaryInvariant(self.world, self.report_violation)
+        self.snapshots = FreshSnapshotInvariant(SnapshotLedger(self.world), self.report_violation)
 
     def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
@@ -99,6 +102,7 @@ class Invariants:
         """Record which nodes the new task may take down at the same time."""
         self.is_claimed_by_request = False
         self.canary.record_plan(plan)
+        self.snapshots.record_plan(plan)
         self.batches = tuple(
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
             for batch in plan.batches
@@ -128,7 +132,10 @@ class Invariants:
 
     def record_side_effect(self, call: str, where: str) -> None:
         self.log_event(f"  did {call} {where}".rstrip())
+        if call == "host.stop":
+            self.snapshots.record_stop()
         self.canary.check()
+        self.snapshots.check()
         if _starts_moves(call, where):
             self.moves.check_started_moves()
 
@@ -212,6 +219,7 @@ class Invariants:
             self.moves.record_departure()
         self.moves.check_running_moves()
         self.canary.check()
+        self.snapshots.check()
 
     # Final checks
 

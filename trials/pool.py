@@ -24,6 +24,7 @@ from trials.scenario import generate_scenario, has_only_returning_node
 from trials.summaries.trial import FIRST_SUMMARY_SEED, create_summary_trial
 from trials.trial import Trial, TrialResult, create_template_database
 from trials.virtual_time import DeadlockError, run_in_virtual_time
+from trials.ways_back.trial import FIRST_WAY_BACK_SEED, WayBackTrial
 
 _CHUNK_SIZE = 4
 _GC_THRESHOLD = 50_000
@@ -53,7 +54,9 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
 
 def _create_trial(seed: int, home: Path, template: Path) -> Trial:
     trial: Trial
-    if seed >= FIRST_GROUP_SEED:
+    if seed >= FIRST_WAY_BACK_SEED:
+        trial = WayBackTrial(seed, home, template)
+    elif seed >= FIRST_GROUP_SEED:
         trial = GroupTrial(seed, home, template)
     elif seed >= FIRST_REBUILD_SEED:
         trial = RebuildTrial(generate_rebuild_scenario(seed), home, template)

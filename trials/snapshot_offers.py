@@ -111,7 +111,7 @@ class SnapshotOfferChecker:
         if coverage is None or coverage.missing is None or (promised := coverage.oldest_at) is None:
             return []
         recent = [snapshot for snapshot in restorable if snapshot.ended_at and snapshot.ended_at >= promised]
-        covered = {index for snapshot in recent for index in snapshot.indices}
+        covered = {index for snapshot in recent for index in snapshot.indices or ()}
         return [
             f"the check offers a snapshot of {index} that {oldest.version} cannot restore"
             for index in sorted((existing & self._world.indices.keys()) - covered - set(coverage.missing))[:1]

@@ -14,7 +14,7 @@ from shardlift.simulator.reindexing import count_documents
 from shardlift.store.codec import decode_plan, decode_policy
 from trials.invariants import Invariants
 from trials.paths.hosts import DOWNLOAD, REHEARSE, HostStagingState
-from trials.paths.scenario import PathRequestMode, PathScenario
+from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
 from trials.policies import is_policy_index
 from trials.process import SimulatedProcess
 from trials.scenario import has_policy
@@ -81,8 +81,6 @@ class PathInvariants(Invariants):
             self.report_violation(f"hop {number} begins, but the one before it is {before}")
         if self.aborted:
             self.report_violation(f"hop {number} begins after an abort")
-        if self._scenario.request_mode is PathRequestMode.QUEUE:
-            self._check_snapshots(f"hop {number} begins", self.world.indices.keys(), images[number - 1])
         self.target = str(images[number].version)
         self._check_task_options(decode_plan(json.loads(plan)), decode_policy(json.loads(policy)), agency)
 
@@ -91,9 +89,13 @@ class PathInvariants(Invariants):
         own = [snapshot for name, snapshot in self.world.snapshots.items() if name.startswith("before-")]
         current = [snapshot for snapshot in own if snapshot.version == str(image.version)]
         complete = (snapshot for snapshot in current if snapshot.state is SnapshotState.SUCCESS)
-        if not any(self._list_existing_at_start(snapshot, indices) <= {*snapshot.indices} for snapshot in complete):
+        if not any(
+            self._list_existing_at_start(snapshot, indices) <= {*(snapshot.indices or ())} for snapshot in complete
+        ):
             self.report_violation(f"{step} without a complete snapshot from {image.version}")
-        for earlier, later in pairwise(current):
+        is_queued = self._scenario.request_mode is PathRequestMode.QUEUE
+        is_one_round = is_queued and self._scenario.rebuilding is not RebuildTrigger.APART  # each request takes its own
+        for earlier, later in pairwise(current if is_one_round else ()):
             ended_at, started_at = earlier.ended_at, later.started_at
             if (
                 ended_at
@@ -139,7 +141,7 @@ class PathInvariants(Invariants):
         super().check_side_effect(process, call, where)
         if call == "host.stop":
             self._check_hosts_prepared(where)
-        if call == "replace_index" and self._scenario.request_mode is PathRequestMode.QUEUE:
+        if call == "replace_index":
             image = self._scenario.images[len(self.hops)]
             self._check_snapshots("an index is replaced", self._list_originals(image), image)
         self._check_document_counts()

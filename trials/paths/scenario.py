@@ -51,7 +51,7 @@ class PathRequestMode(StrEnum):
     """How the operator requests the upgrades of a path."""
 
     PATH = "as an upgrade path"
-    QUEUE = "as a queued path with a snapshot first"
+    QUEUE = "as a queued path"
     SINGLY = "one by one, as a client of CSS"
 
 

@@ -235,7 +235,7 @@ class PathTrial(TriggeredFaultTrial):
     async def _start_path(self, service: Service) -> None:
         request = replace(self.request, reindex=self.scenario.rebuilding is RebuildTrigger.AT_ONCE)
         if self.scenario.request_mode is PathRequestMode.QUEUE:
-            await service.upgrades.enqueue([replace(request, snapshot=True)])
+            await service.upgrades.enqueue([request])
         else:
             await service.upgrades.start(request, kind=UpgradeKind.PATH)
 

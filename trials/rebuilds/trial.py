@@ -46,6 +46,7 @@ class RebuildTrial(TriggeredFaultTrial):
         self.invariants.on_violation = self.violation_event.set
         self.world.on_event = self.invariants.handle_event
         self._operation: str | None = None
+        self._wants_snapshot = True
         self._running_faults = 0
 
     @property
@@ -118,7 +119,9 @@ class RebuildTrial(TriggeredFaultTrial):
         return "refused in part" if plan.findings else "SUCCESS"
 
     async def _rebuild_indices(self, service: Service) -> None:
-        operation = await self._send_request("rebuild", lambda own: own.reindexing.start(self.cluster, IMAGES[1]))
+        operation = await self._send_request(
+            "rebuild", lambda own: own.reindexing.start(self.cluster, IMAGES[1], snapshot=self._wants_snapshot)
+        )
         if operation is None:
             return
         self._operation = operation.id
@@ -131,6 +134,8 @@ class RebuildTrial(TriggeredFaultTrial):
             self._handle_failure("the rebuild", operation.error.explanation)
             if self.scenario.must_succeed and not ILM_AT_WORK.search(operation.error.explanation):
                 self.invariants.report_violation(f"the rebuild fails instead of waiting: {operation.error.explanation}")
+            if "it is PARTIAL" in operation.error.explanation:  # a fault has destroyed a shard of an earlier copy
+                self._wants_snapshot = False
             if "put the original back" in operation.error.explanation:
                 self._put_originals_back()
 

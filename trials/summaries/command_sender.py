@@ -32,6 +32,7 @@ class CommandSender:
         service, cluster = self.service, self.cluster
         image = options.get("--to") or options.get("--for") or ""
         request = replace(self.request, image=image if image and not image.isupper() else self.request.image)
+        request = replace(request, snapshot=False if "--no-snapshot" in options else "--snapshot" in options or None)
         match words:
             case ["task", action, ref]:
                 await self._send_task_command(action, ref, options)
@@ -43,8 +44,7 @@ class CommandSender:
                 await service.upgrades.check(request)
                 await service.upgrades.check(replace(request, rehearse=True))  # any check may be given --rehearse
             case ["upgrade", _]:
-                request = replace(request, reindex="--reindex" in options, snapshot="--snapshot" in options)
-                await service.upgrades.start(request)
+                await service.upgrades.start(replace(request, reindex="--reindex" in options))
             case ["reindex", _]:
                 await service.reindexing.plan(cluster, service.backend.get_target_image(cluster, request.image))
             case ["snapshot", action, _, *names]:

@@ -1,0 +1,106 @@
+"""The truth about the snapshots of a trial, and the invariant that a fresh one precedes the first shard of each hop."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from shardlift.model import Plan, SnapshotState, Version
+from shardlift.simulator.world import SimWorld
+
+type Release = tuple[bool, Version]
+
+_FRESH_S = 3600.0
+_STOP_DELAY_S = 300.0  # between the last test of a snapshot's age and the step that follows, with slow requests
+
+
+@dataclass(slots=True)
+class LedgerEntry:
+    """What has happened during a snapshot, whatever the engine and Shardlift say about it.
+
+    `written_by`: the newest release of the elected master and the nodes with a primary.
+    `seen_by`: the same, with the nodes that had a replica.
+    """
+
+    started_s: float
+    written_by: Release
+    seen_by: Release
+
+
+@dataclass(slots=True)
+class SnapshotLedger:
+    """Watches the snapshots in the cluster's repository."""
+
+    world: SimWorld
+    _entries: dict[str, LedgerEntry] = field(default_factory=dict)
+
+    def observe(self) -> None:
+        world = self.world
+        for snapshot in world.snapshots.values():
+            if snapshot.state is not SnapshotState.RUNNING and snapshot.uuid in self._entries:
+                continue  # one that a late request has started is first seen at its end
+            copies = [copy for copy in world.copies if copy.node in world.nodes]
+            master = [world.nodes[world.elected].release] if world.elected else []
+            oldest = min(node.release for node in world.nodes.values())
+            entry = self._entries.setdefault(snapshot.uuid, LedgerEntry(world.now_s, oldest, oldest))
+            for copy in copies:
+                release = world.nodes[str(copy.node)].release
+                entry.written_by = max(entry.written_by, release) if copy.primary else entry.written_by
+                entry.seen_by = max(entry.seen_by, release)
+            entry.written_by, entry.seen_by = max([entry.written_by, *master]), max([entry.seen_by, *master])
+
+    def list_complete(self) -> dict[str, LedgerEntry]:
+        """Return the successful snapshots that still exist, by name."""
+        return {
+            name: self._entries[snapshot.uuid]
+            for name, snapshot in self.world.snapshots.items()
+            if snapshot.state is SnapshotState.SUCCESS and snapshot.uuid in self._entries
+        }
+
+    def restore(self, name: str, release: Release) -> set[str] | None:
+        """Return the indices that a new cluster of this release gets from a snapshot, or None if it cannot read it."""
+        entry = self.list_complete().get(name)
+        if entry is None or entry.written_by > release:
+            return None
+        return {index for index, saved in self.world.saved_indices[name].items() if saved.complete}
+
+
+@dataclass(slots=True)
+class FreshSnapshotInvariant:
+    """Checks, when the first shard reaches a new version, that the old one has a snapshot that was fresh in time.
+
+    `is_waived`: the operator has waived the snapshot, or has been told that an approval takes none.
+    """
+
+    ledger: SnapshotLedger
+    report_violation: Callable[[str], None]
+    is_waived: bool = False
+    _old: Release | None = None
+    _due_s: float = 0.0
+
+    def record_plan(self, plan: Plan) -> None:
+        """Start watching, unless the task saves rollback data, repairs a node, or finishes a partial upgrade."""
+        world = self.ledger.world
+        nodes = [node for node in world.nodes.values() if not node.extra]
+        is_mixed = len({node.release for node in nodes if node.up}) > 1
+        is_exempt = plan.keeps or any(node.repair for node in plan.nodes) or len(plan.nodes) < len(nodes) or is_mixed
+        self._old, self._due_s = None if is_exempt else min(node.release for node in nodes), world.now_s
+
+    def record_decision(self) -> None:
+        """Require a snapshot that is fresh now, because the operator approves the canary."""
+        self._due_s = self.ledger.world.now_s
+
+    def record_stop(self) -> None:
+        if all(node.release == self._old for node in self.ledger.world.nodes.values()):
+            self.record_decision()
+
+    def check(self) -> None:
+        self.ledger.observe()
+        world, old = self.ledger.world, self._old
+        if old is None:
+            return
+        newer = (node.name for node in world.nodes.values() if node.release > old and node.up)
+        if (node := next((name for name in newer if world.get_allocated_copies(name)), None)) is None:
+            return
+        self._old = None
+        starts = (entry.started_s for entry in self.ledger.list_complete().values() if entry.written_by <= old)
+        if not self.is_waived and not any(self._due_s - at_s < _FRESH_S + _STOP_DELAY_S for at_s in starts):
+            self.report_violation(f"a shard reaches the new version on {node} without a fresh snapshot")

@@ -1,0 +1,1 @@
+"""Trials that restore every way back that a summary offers."""
