@@ -9,7 +9,6 @@ test hosts ignore flushes.
 
 import argparse
 import os
-import ssl
 import subprocess
 import tempfile
 import time
@@ -22,6 +21,7 @@ import httpx
 
 from benchmarks.hosts import PROGRAM, TARGET, by_shardlift, profile_task
 from tests.support.engine.secured import ADMIN
+from tests.support.fake_hosts.certificates import make_client_ssl_context
 from tests.support.real_hosts.books import BooksCluster
 from tests.support.real_hosts.earlier_releases import install_earlier_release
 from tests.support.real_hosts.rack import run_temporary_rack
@@ -69,7 +69,7 @@ def is_serving(client: httpx.Client) -> bool:
 
 def measure_downtime(books: BooksCluster, program: str | None, documents: int) -> dict[str, float]:
     """Run the upgrade and return the downtime and the duration of each Shardlift sub-step, in seconds."""
-    tls = ssl.create_default_context(cafile=books.ca)
+    tls = make_client_ssl_context(books.ca)
     with (
         tempfile.TemporaryDirectory() as directory,
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client,

@@ -11,7 +11,6 @@ import asyncio
 import json
 import os
 import re
-import ssl
 import subprocess
 import sys
 import tempfile
@@ -34,9 +33,11 @@ from shardlift.demo.probe import Probe
 from shardlift.demo.verification import verify_probe_writes
 from shardlift.model import SubStep
 from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
+from tests.support.fake_hosts.certificates import make_client_ssl_context
 from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
 from tests.support.real_hosts.rack import Rack, get_default_rack, get_host_address, run_temporary_rack
 from tests.support.real_hosts.small_cluster import open_small_cluster
+from tests.support.real_hosts.upgrades import ensure_repository
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
@@ -58,6 +59,7 @@ class UpgradeMeasurement:
     `downtime_s`: how long each node was unreachable.
     `parts_s`: Shardlift's time by phase.
     `rehearsals_s`: the duration of the longest rehearsal. All rehearsals start at the same time.
+    `rehearsals`: their number, over all hosts.
     """
 
     wall_s: float
@@ -69,6 +71,7 @@ class UpgradeMeasurement:
     sent_bytes: int
     parts_s: Mapping[str, float] = field(default_factory=dict)
     rehearsals_s: float = 0.0
+    rehearsals: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +88,7 @@ def load_dataset(books: BooksCluster, dataset: Dataset) -> None:
     for name, replicas in {"library": 1, **dataset.used}.items():
         settings = {"settings": {"number_of_shards": 3 if replicas else 1, "number_of_replicas": replicas}}
         books.request("PUT", f"/{name}?wait_for_active_shards=all", settings).raise_for_status()
-    tls = ssl.create_default_context(cafile=books.ca)
+    tls = make_client_ssl_context(books.ca)
     with httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client:
         for first in range(0, dataset.documents, _BATCH):
             texts = (os.urandom(dataset.size_bytes // 2).hex() for _ in range(_BATCH))
@@ -135,6 +138,7 @@ def by_shardlift(books: BooksCluster, directory: Path, *options: str, program: s
         "SHARDLIFT_CLUSTER_PASSWORD": UPGRADE_ACCOUNT[1],
         "SHARDLIFT_SSH_CONFIG": f"{books.rack.home}/ssh_config",
     }
+    ensure_repository(books)
     access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
     subprocess.run([program, "cluster", "adopt", "books", books.url, *access], stdout=subprocess.DEVNULL, check=True)
     return [program, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
@@ -142,6 +146,10 @@ def by_shardlift(books: BooksCluster, directory: Path, *options: str, program: s
 
 def without_rehearsal(books: BooksCluster, directory: Path) -> list[str]:
     return by_shardlift(books, directory, "--no-rehearse")
+
+
+def without_snapshot(books: BooksCluster, directory: Path) -> list[str]:
+    return by_shardlift(books, directory, "--no-snapshot")
 
 
 def read_sent_bytes(books: BooksCluster) -> int:
@@ -168,7 +176,7 @@ async def measure_node_downtime(url: str, stop: asyncio.Event) -> float:
 async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[str], log: Path) -> UpgradeMeasurement:
     """Run and measure the upgrade command while a client writes and searches."""
     urls = [f"https://{get_host_address(name)}:9200" for name in HOSTS]
-    async with ClusterClient(urls, login=ADMIN, tls=ssl.create_default_context(cafile=books.ca)) as client:
+    async with ClusterClient(urls, login=ADMIN, tls=make_client_ssl_context(books.ca)) as client:
         probe = Probe(client, list(dataset.used))
         stop = asyncio.Event()
         running = asyncio.create_task(probe.run(stop))
@@ -229,10 +237,11 @@ def run_upgrade(
         print(f"{prepare.__name__}: {result.wall_s:.0f} s, {details}", file=sys.stderr)
         if prepare in (by_script, by_playbook):
             return result
-        longest_s = parse_longest_rehearsal_s((directory / "log").read_text())
+        log = (directory / "log").read_text()
+        longest_s, count = parse_longest_rehearsal_s(log), len(_REHEARSAL_DURATION.findall(log))
         if prepare is by_shardlift and not longest_s:
-            sys.exit(f"The output contains no rehearsal duration: {(directory / 'log').read_text()[:3000]}")
-        return replace(result, parts_s=profile_task(result.wall_s), rehearsals_s=longest_s)
+            sys.exit(f"The output contains no rehearsal duration: {log[:3000]}")
+        return replace(result, parts_s=profile_task(result.wall_s), rehearsals_s=longest_s, rehearsals=count)
 
 
 def parse_longest_rehearsal_s(log: str) -> float:
@@ -253,6 +262,7 @@ def print_results(title: str, results: Mapping[str, Sequence[UpgradeMeasurement]
         "wall, s": lambda run: run.wall_s,
         "task only, s": lambda run: run.wall_s - run.parts_s.get(_OUTSIDE_TASK, 0.0),
         "rehearsals, s": lambda run: run.rehearsals_s,
+        "rehearsals per host": lambda run: run.rehearsals / len(HOSTS),
         "downtime per node, s": lambda run: fmean(run.downtime_s),
         "sent by the hosts, MiB": lambda run: run.sent_bytes / 2**20,
         "requests": lambda run: run.sent,
@@ -293,7 +303,7 @@ def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
         body = {"settings": settings, "mappings": {"properties": fields}}
         client.put(f"/index-{number}?wait_for_active_shards=0&cluster_manager_timeout=5m", json=body).raise_for_status()
 
-    tls = ssl.create_default_context(cafile=books.ca)
+    tls = make_client_ssl_context(books.ca)
     created = 0
     with (
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=300) as client,
@@ -325,6 +335,7 @@ def main() -> None:
         "playbook": by_playbook,
         "shardlift": by_shardlift,
         "no-rehearse": without_rehearsal,
+        "no-snapshot": without_snapshot,
     }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=100_000, help="documents of 1 KB in the larger cluster")
