@@ -22,7 +22,7 @@ CORES := $(shell nproc 2>/dev/null || echo 2)
 LONG_SUITES := lowest trials engines moves hops adopted workers repeats hosts compose old-compose clients
 RESUME = --resume $@
 PART_S := 600
-BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages slow-master workers
+BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages repository slow-master workers
 # $(call choose,VARIABLE,CHOICES) returns the variable's value, or stops make unless it is exactly one of the choices.
 choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error $(1) must be one of: $(2) (got "$($(1))")))
 
@@ -130,6 +130,7 @@ else
 	@$(MAKE) sim SEEDS=500 ARGS="--first 4000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 4050000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 5000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 7000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 20000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1020000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 2020000"
@@ -222,7 +223,7 @@ check: $(STAMP) ## format, lint, ShellCheck, types, import layers, tracked files
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds, 6000000 for groups; add 20000 for lifecycle policies)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds, 6000000 for groups, 7000000 for ways back; add 20000 for lifecycle policies)
 	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench: ## run one benchmark (NAME=moves); docs/benchmarks.md describes them
@@ -286,6 +287,11 @@ bench-large: $(STAMP)
 bench-pages: $(STAMP)
 	@echo "== bench-pages: a simulated cluster without, with, and again without open tabs; this takes five minutes"
 	@$(BIN)/python -m benchmarks.pages $(ARGS)
+
+# memory and bytes of the commands that use a repository of 500 and of 5,000 snapshots (ARGS="--duration 10")
+bench-repository: $(STAMP)
+	@echo "== bench-repository: the CLI uses a fake repository of each engine; this takes about 12 minutes"
+	@$(BIN)/python -m benchmarks.repository $(ARGS)
 
 # requests and bytes of an upgrade and of a waiting canary, on 60 nodes with a slow master (ARGS="--delay 0 --period 180")
 bench-slow-master: $(STAMP)
