@@ -215,6 +215,7 @@ async def test_full_restart_with_rollback_data_continues_without_a_snapshot(lab,
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
     fail_snapshots(lab)
     await lab.finish_upgrade(task)
+    assert not lab.world.snapshots
 
 
 @pytest.mark.slow
@@ -231,7 +232,8 @@ async def test_rest_of_a_partly_upgraded_cluster_needs_no_repository(lab) -> Non
     await lab.run_tasks()
     await lab.clock.sleep(600)
     lab.world.repository_read_only = True
-    await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE))
+    finished = await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE))
+    assert finished.plan.snapshot is None
 
 
 @pytest.mark.slow
