@@ -77,10 +77,11 @@ async def test_all_interrupted_clusters_are_leased_before_work_starts(lab: Simul
         await connection.execute(update(task).values(at_rest=False))
     leased: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
-    def count_leases(_event: StepEvent) -> None:
+    def count_leases(_when: str, _call: str, _where: str) -> None:
         if not leased.done():
             with closing(sqlite3.connect(lab.service.settings.database_path)) as database:
                 leased.set_result(database.execute("SELECT count(*) FROM cluster WHERE lease_until > 0").fetchone()[0])
 
-    async with lab.run_tasks_in_background(count_leases):
+    lab.interceptor.read_fault = count_leases  # by the first sub-step, another task may have ended
+    async with lab.run_tasks_in_background():
         assert await leased == 21
