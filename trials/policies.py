@@ -6,23 +6,30 @@ from collections.abc import Callable, Sequence
 
 from shardlift.model import EngineKind, IndexBody, StepStatus, Strategy, Task
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, Body, PolicyStep
+from shardlift.model.ism import ISM_ROLLOVER_ALIAS
 from shardlift.model.lifecycle import ISM_CONFIG_INDEX
-from shardlift.simulator import lifecycle
+from shardlift.simulator import ism, lifecycle
 from shardlift.simulator.entities import MIB
 from shardlift.simulator.index_creation import SHARDS, create_index, find_write_index, roll_over
-from shardlift.simulator.policy_steps import ILM_PIN, ISM_PIN
+from shardlift.simulator.ism_steps import ISM_PIN
+from shardlift.simulator.policy_steps import ILM_PIN
 from shardlift.simulator.world import SimWorld
 from trials.invariants import Invariants
+from trials.ism_policies import SHRINK, State, build_policy
 from trials.scenario import TrialScenario, flip_coin, has_only_policy
 
 SERIES = "events"
 """The name of the write alias and of the policy, and a part of each index name."""
 
-ILM_AT_WORK = re.compile(
+POLICY_AT_WORK = re.compile(
     r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)"
+    r"|ISM has started the action|would repeat the action shrink|the ISM policy of \S{1,255} has been removed"
     r"|no index to rebuild for \S+$"
 )
-"""The reasons for which an operator must repeat a separate `reindex` request, which does not wait for ILM."""
+"""The reasons for which an operator must repeat a separate `reindex` request, which does not wait for a policy."""
+
+ISM_REFUSAL = re.compile(r"would repeat the action shrink")
+"""The reason for which even a path asks for an operator. It ends when the index leaves that state."""
 
 _TIER = "box_type"
 _POLL_S = 10.0
@@ -65,9 +72,7 @@ class LogSeries:
             "index.number_of_replicas": min(len(data_nodes) - 1, 1),
         }
         settings |= {f"index.routing.allocation.exclude.{_TIER}": "warm"} if has_tiers else {}
-        settings |= (
-            {lifecycle.ISM_ROLLOVER_ALIAS: SERIES} if self._is_ism else {ILM_POLICY: SERIES, ROLLOVER_ALIAS: SERIES}
-        )
+        settings |= {ISM_ROLLOVER_ALIAS: SERIES} if self._is_ism else {ILM_POLICY: SERIES, ROLLOVER_ALIAS: SERIES}
         surroundings = world.surroundings
         template = {"settings": settings, "mappings": {"dynamic": "true"}}
         surroundings.templates[SERIES] = {"index_patterns": [f"{SERIES}-*"], "priority": 1, "template": template}
@@ -102,11 +107,13 @@ class LogSeries:
         surroundings = world.surroundings
         durations = ", ".join(f"{seconds:.0f}" for seconds in surroundings.merge_durations_s[:3])
         self._get_invariants().log_event(f"policy: {self._phases}; merges take {durations} s; {world.attributes}")
+        if self._is_ism:
+            self._put_ism_policies()
+            await world.clock.sleep(1)  # a template applies only to later indices
+        else:
+            surroundings.policies[SERIES] = self._phases
         first = create_index(world, IndexBody(f"{SERIES}-000001"))
         first.aliases[SERIES], first.used = {"is_write_index": True}, True
-        if self._is_ism:
-            lifecycle.manage_with_ism(world, first.name, SERIES)
-        surroundings.policies[SERIES] = self._phases
         lifecycle.start_polling(world, _POLL_S)
         world.after_event = self._advance_policy
         for _ in range(2):
@@ -117,14 +124,40 @@ class LogSeries:
                 roll_over(world, SERIES)
         await world.clock.sleep(self._rng.uniform(2, 30))
 
+    def _put_ism_policies(self) -> None:
+        """Translate the phases. A shrunk index has a policy of its own."""
+        hot, warm, delete = self._phases.values()
+        equivalents: dict[str, Body] = {"allocate": {"allocation": warm["actions"].get("allocate")}, "shrink": SHRINK}
+        actions = [action for name, action in equivalents.items() if name in warm["actions"]]
+        merge: State = ([{"force_merge": {"max_num_segments": 1}}], {"min_state_age": delete["min_age"]})
+        rollover = [{"rollover": {"min_index_age": hot["actions"]["rollover"]["max_age"]}}]
+        states: dict[str, State] = {
+            "hot": (rollover, {}),
+            "warm": (actions, {"min_state_age": warm["min_age"]}),
+            "merged": merge,
+        }
+        ism.put_policy(self._world, SERIES, build_policy(states, f"{SERIES}-*"))
+        ism.put_policy(self._world, "shrunk", build_policy({"merged": merge}, f"shrunk-{SERIES}-*"))
+
     def end_rollovers(self) -> None:
         self._phases["hot"]["actions"]["rollover"]["max_age"] = "999d"
+        if self._is_ism:  # also in the version that the indices have
+            hot = self._world.surroundings.ism_policies[SERIES].get_state("hot")
+            hot["actions"][0]["rollover"]["min_index_age"] = "999d"
+
+    def _find_step(self, name: str) -> PolicyStep | None:
+        job = self._world.surroundings.ism_jobs.get(name)
+        if job is None:
+            return self._world.surroundings.steps.get(name)
+        return PolicyStep(job.state, job.action, "ERROR" if job.has_failed else job.step)
 
     def _advance_policy(self) -> None:
         world = self._world
         lifecycle.run_policies(world)
+        if config := world.indices.get(ISM_CONFIG_INDEX):  # the simulator cannot rebuild a system index
+            config.created_on = min(node.version for node in world.nodes.values())
         self._track_late_pins()
-        steps = {name: world.surroundings.steps.get(name) for name in world.indices if SERIES in name}
+        steps = {name: self._find_step(name) for name in world.indices if SERIES in name}
         if steps == self._logged:
             return
         invariants = self._get_invariants()
@@ -161,6 +194,8 @@ class LogSeries:
         for name in names:
             self._get_invariants().log_event(f"a person releases {name}, as advised")
             world.surroundings.steps.pop(name, None)
+            if self._is_ism:
+                ism.add_policy(world, name, "shrunk" if name.startswith("shrunk-") else SERIES)
             world.indices[name].settings.pop(ILM_POLICY, None)
             world.put_index_setting(name, self._pin, None)
         return names
@@ -170,7 +205,7 @@ class LogSeries:
     def check_refusal(self, reason: str) -> None:
         """Check why a request was refused. Other properties of the cluster may cause that."""
         self.check_advice(reason)
-        if self.follow_advice(reason):
+        if self.follow_advice(reason) or ISM_REFUSAL.search(reason):
             return
         if self._is_only_disturbance and (SERIES in reason or "forcemerge" in reason):
             self._get_invariants().report_violation(f"the policy makes Shardlift refuse a request: {reason}")
@@ -203,7 +238,8 @@ class LogSeries:
         while (unfinished := self._list_unfinished()) and world.now_s < until_s:
             await world.clock.sleep(10 * _POLL_S)
             world.advance()
-        failed_steps = world.surroundings.failed_steps
+        jobs = world.surroundings.ism_jobs.items()
+        failed_steps = world.surroundings.failed_steps | {name: job.message for name, job in jobs if job.has_failed}
         if failed := [f"{name} ({step})" for name, step in failed_steps.items() if SERIES in name]:
             self._get_invariants().report_violation(f"the policy is in the error step: {', '.join(failed)}")
         elif unfinished:
@@ -220,6 +256,6 @@ class LogSeries:
         exempt = {merge.index for merge in merges if self._is_ism and any(part.is_lost for part in merge.parts)}
         return [
             f"{name} ({step.name})"
-            for name, step in world.surroundings.steps.items()
-            if SERIES in name and name not in exempt and world.indices[name] is not write_index
+            for name, index in world.indices.items()
+            if SERIES in name and name not in exempt and index is not write_index and (step := self._find_step(name))
         ]

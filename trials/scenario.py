@@ -29,6 +29,7 @@ _FIRST_DELAY_SEED = 250_000  # in each half of a kind's seeds
 _FIRST_BLOCKED_STOP_SEED = 100_000  # in the seeds of each kind
 _FIRST_RETURNING_NODE_SEED = 125_000
 _POLICY_PERIOD, _FIRST_POLICY_SEED = 25_000, 20_000  # the last fifth of each range above
+_ISM_PERIOD, _FIRST_ISM_SEED = 5_000, 4_000
 _ABSENCE_S = (3.0, 120.0)
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
@@ -246,6 +247,11 @@ def has_only_returning_node(seed: int) -> bool:
 def has_policy(seed: int) -> bool:
     """Return whether the trial also has the log indices of `trials.policies`."""
     return seed % _POLICY_PERIOD >= _FIRST_POLICY_SEED
+
+
+def has_ism(seed: int) -> bool:
+    """Return whether a trial of rebuilds or of a path runs its policies on OpenSearch."""
+    return seed % _ISM_PERIOD >= _FIRST_ISM_SEED
 
 
 def has_only_policy(seed: int) -> bool:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cli_process import ShardliftProcess, run_cli_command
 from tests.support.engine.cluster import create_engine_state_dir, run_real_cluster
-from tests.support.engine.reindex_module import install_reindex_module
+from tests.support.engine.modules import install_reindex_module
 from tests.support.engine.secured import SecuredCluster, SecuredNode, run_secured_cluster
 from tests.support.fake_hosts.certificates import make_client_ssl_context
 

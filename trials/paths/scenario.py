@@ -18,6 +18,7 @@ from trials.scenario import (
     flip_coin,
     has_ailments,
     has_delays,
+    has_ism,
     has_only_delays,
     has_only_policy,
     has_policy,
@@ -120,8 +121,8 @@ def generate_path_scenario(seed: int) -> PathScenario:
     delayed = seed % 10 in {1, 2} and not no_faults
     all_faults = not (no_faults or delayed)
     images = rng.choice(_PATHS)
-    if has_policy(seed):  # with ILM, because a rebuilt index does not keep an ISM policy
-        images = _PATHS[-1]
+    if has_policy(seed):
+        images = _TWO_HOPS if has_ism(seed) else _PATHS[-1]
     mode = rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY))
     batches = flip_coin(rng, 0.15)
     hops = len(images) - 1

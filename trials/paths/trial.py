@@ -30,7 +30,7 @@ from trials.faults import inject_fault
 from trials.paths.hosts import HostStagingState, SlowStagingDriver
 from trials.paths.invariants import PathInvariants
 from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
-from trials.policies import ILM_AT_WORK
+from trials.policies import ISM_REFUSAL, POLICY_AT_WORK
 from trials.scenario import ScenarioFault
 from trials.triggered_faults import TriggeredFaultTrial
 
@@ -90,10 +90,10 @@ class PathTrial(TriggeredFaultTrial):
         Otherwise, report a violation if the faults only delay the work, because those must never cause a failure.
         A separate rebuild is no task and does not wait for ILM, so the operator repeats it.
         """
-        if self.series is not None and "rebuild" in what and ILM_AT_WORK.search(reason):
-            self.invariants.log_event(f"postponed {what}: {reason}")
-            return
         if self.series is not None and self.series.follow_advice(reason):
+            return
+        if self.series is not None and (POLICY_AT_WORK if "rebuild" in what else ISM_REFUSAL).search(reason):
+            self.invariants.log_event(f"postponed {what}: {reason}")
             return
         super()._handle_failure(what, reason)
         if not self.staging.repair_host(reason) and self.scenario.is_only_delayed:

@@ -5,14 +5,17 @@ from pathlib import Path
 
 from shardlift.model import WRITE_BLOCK
 from shardlift.model.cluster_objects import ILM_POLICY
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
+from shardlift.model.rebuilt_names import get_original_name, is_rebuilt_name
 from shardlift.simulator.entities import SimIndex
+from shardlift.simulator.ism_steps import get_age_ms
 from shardlift.simulator.reindexing import count_documents
 from shardlift.simulator.world import SimWorld
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess
 from trials.rebuilds.cluster import DAY_S, RETENTION_DAYS
-from trials.rebuilds.scenario import IMAGES, TIGHT_DISK, IndexKind, RebuildScenario
-from trials.scenario import has_delays
+from trials.rebuilds.scenario import TIGHT_DISK, IndexKind, RebuildScenario
+from trials.scenario import has_delays, has_ism
 from trials.virtual_time import VirtualClock
 
 _DELETIONS = frozenset({"replace_index", "delete_index"})
@@ -20,11 +23,6 @@ _DELETIONS = frozenset({"replace_index", "delete_index"})
 _RACE_WINDOW_S = 0.5
 _FLOOD_STAGE = 0.95
 _DISK_REACTION_S = 5.0  # for two samples
-_PREFIX = "rebuilt-8-"
-
-
-def get_original_name(copy: str) -> str:
-    return copy.replace(_PREFIX, "")
 
 
 @dataclass(slots=True)
@@ -34,12 +32,12 @@ class _Data:
     `start_ms`: when the retention period began, or None if there is none or the index has yet to roll over.
     `sent_s`: when Shardlift last sent a request that deletes the original.
     `damaged_s`: when a fault last damaged its copy.
-    `actions`: what ILM had done to the original when Shardlift read its state for the copy.
+    `actions`: what the policy had done to the original when Shardlift read its state for the copy.
     """
 
     kind: IndexKind
     original: SimIndex
-    has_policy: bool
+    policy: str | None
     start_ms: int | None
     documents: int = 0
     sent_s: float = -1e9
@@ -52,7 +50,9 @@ class RebuildInvariants(Invariants):
     """The invariant checker for index rebuilds."""
 
     def __init__(self, scenario: RebuildScenario, world: SimWorld, clock: VirtualClock, database: Path) -> None:
-        super().__init__(world, clock, database, str(IMAGES[0].version))
+        super().__init__(world, clock, database, str(scenario.images[0].version))
+        self._version = scenario.images[0].version
+        self._is_ism = has_ism(scenario.seed)
         self._is_watching_disks = scenario.has_only_faults(TIGHT_DISK, "snapshot")
         self._may_lose_block = has_delays(scenario.seed)  # someone on call lifts it
         self._templates = set(world.surroundings.templates)
@@ -60,15 +60,21 @@ class RebuildInvariants(Invariants):
         self._data = {}
         for kind, spec in zip(scenario.kinds, scenario.indices, strict=True):
             index = world.indices[spec.name]
-            policy = index.settings.get(ILM_POLICY)
+            policy = self._find_policy(index)
             start_ms = int(index.settings["index.creation_date"]) if policy not in {None, "rollover"} else None
-            self._data[spec.name] = _Data(kind, index, policy is not None, start_ms)
+            self._data[spec.name] = _Data(kind, index, policy, start_ms)
         self.check_indices()
+
+    def _find_policy(self, index: SimIndex) -> str | None:
+        job = self.world.surroundings.ism_jobs.get(index.name)
+        return index.settings.get(ILM_POLICY) if job is None else str(job.policy.body["policy_id"])
 
     def list_unused_copies(self) -> list[SimIndex]:
         """Return the copies whose originals still exist."""
         indices = self.world.indices
-        return [index for name, index in indices.items() if _PREFIX in name and get_original_name(name) in indices]
+        return [
+            index for name, index in indices.items() if is_rebuilt_name(name) and get_original_name(name) in indices
+        ]
 
     def record_damage(self, copy: SimIndex) -> None:
         for name, data in self._data.items():
@@ -93,7 +99,7 @@ class RebuildInvariants(Invariants):
                 data.actions = frozenset(self._list_actions(get_original_name(subject), self._known_action_count))
 
     def record_read(self, call: str) -> None:
-        if call == "objects":
+        if call == ("ism_explain" if self._is_ism else "objects"):
             self._known_action_count = len(self.world.surroundings.actions)
 
     def record_side_effect(self, call: str, where: str) -> None:
@@ -109,7 +115,7 @@ class RebuildInvariants(Invariants):
             if not data.is_gone:
                 self._check_documents(name, data)
         for index in self.list_unused_copies():
-            if ILM_POLICY in index.settings:
+            if self._find_policy(index):
                 self.report_violation(f"{index.name} has a policy before its original is deleted")
         for node in self.world.nodes.values():
             if self._is_watching_disks and self.world.get_used_bytes(node) >= _FLOOD_STAGE * node.disk_bytes:
@@ -125,7 +131,7 @@ class RebuildInvariants(Invariants):
     def _check_documents(self, name: str, data: _Data) -> None:
         """Check that some index has all documents, unless their retention period has ended."""
         world, holders = self.world, self._list_holders(name)
-        if data.has_policy and data.start_ms is None:
+        if data.policy and data.start_ms is None:
             times_ms = (index.rolled_over_ms for index in (data.original, *holders))
             data.start_ms = next(filter(None, times_ms), None)
         counts = [
@@ -162,10 +168,14 @@ class RebuildInvariants(Invariants):
             index, *others = self._list_holders(name)
             if others:
                 self.report_violation(f"{index.name} and {others[0].name} both remain")
-            if index.created_on != IMAGES[0].version and index.name not in refused:
+            if index.created_on != self._version and index.name not in refused:
                 self.report_violation(f"{index.name} was neither rebuilt nor refused")
             if "shardlift" in f"{index.mappings} {index.settings}" or index.mappings.get("dynamic"):
                 self.report_violation(f"{index.name} has {index.mappings} and {index.settings}")
+            if self._is_ism and self._find_policy(index) != data.policy:
+                self.report_violation(
+                    f"{index.name} has the policy {self._find_policy(index)} instead of {data.policy}"
+                )
             needs_block = data.kind is IndexKind.BLOCKED
             is_optional = data.kind is IndexKind.SHRINKING or (needs_block and self._may_lose_block)
             if (WRITE_BLOCK in index.settings) != needs_block and not is_optional:
@@ -173,17 +183,37 @@ class RebuildInvariants(Invariants):
         if leftovers := self.world.surroundings.templates.keys() - self._templates:
             self.report_violation(f"templates are left: {sorted(leftovers)}")
 
+    def _is_overdue(self, holder: SimIndex, data: _Data) -> bool:
+        """ISM counts the age of a copy from its creation, and takes days for its steps at the trial's pace."""
+        if not self._is_ism:
+            return self._get_age_days(data) > RETENTION_DAYS + 2
+        job = self.world.surroundings.ism_jobs.get(holder.name)
+        is_stuck = job is not None and job.action == "shrink"  # no shard moves during these days
+        age_days = min(self._get_age_days(data), get_age_ms(self.world, holder) / 1000 / DAY_S)
+        return age_days > RETENTION_DAYS + 4 and not is_stuck
+
+    def _list_repeated_actions(self, copy: str, data: _Data) -> list[tuple[str, str]]:
+        """With ISM, a copy may repeat the harmless actions of the state in which it continues."""
+        actions = self._list_actions(copy)
+        repeated = data.actions.intersection(actions)
+        if self._is_ism:
+            return sorted(entry for entry in repeated if entry[0] != actions[0][0] or entry[1] == "shrink")
+        return sorted(repeated)
+
     def check_later_day(self) -> None:
         """Check that policies and series continue as if nothing had been rebuilt."""
         self.check_indices()
         for name, data in self._data.items():
             holders = self._list_holders(name)
-            if holders and not data.is_gone and data.start_ms and self._get_age_days(data) > RETENTION_DAYS + 2:
+            if holders and not data.is_gone and data.start_ms and self._is_overdue(holders[0], data):
                 self.report_violation(f"{holders[0].name} has outlived its retention period")
-            for index in holders:
-                if _PREFIX in index.name and (repeated := data.actions & set(self._list_actions(index.name))):
-                    self.report_violation(f"{index.name} repeats {sorted(repeated)}")
+            for index in filter(lambda index: is_rebuilt_name(index.name), holders):
+                if repeated := self._list_repeated_actions(index.name, data):
+                    self.report_violation(f"{index.name} repeats {repeated}")
+                if (job := self.world.surroundings.ism_jobs.get(index.name)) and job.step_status == "failed":
+                    self.report_violation(f"the policy of {index.name} fails: {job.message}")
         held = [index for name in self._data for index in self._list_holders(name)]
         for index in self.world.indices.values():
-            if index not in held and index.used and index.mappings != {"dynamic": "true"}:
+            is_series = index.name != ISM_CONFIG_INDEX and not index.name.endswith(".shrunk")
+            if is_series and index not in held and index.used and index.mappings != {"dynamic": "true"}:
                 self.report_violation(f"{index.name} has missed the template of its series")

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.model import EngineKind, Strategy
+from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.builder import make_sim_image
 from trials.scenario import (
     OUTAGE,
@@ -18,11 +18,13 @@ from trials.scenario import (
     flip_coin,
     has_ailments,
     has_delays,
+    has_ism,
     has_only_policy,
 )
 
 FIRST_REBUILD_SEED = 5_000_000
-IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.19.4", "9.1.4"))
+_ILM_IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.19.4", "9.1.4"))
+_ISM_IMAGES = tuple(make_sim_image(version) for version in ("2.19.4", "3.4.0"))
 LOST_SHARD, EMPTIED, DELETED = "copy loses a shard", "copy is emptied", "copy is deleted"
 TIGHT_DISK, FULL_DISK = "disk gets tight", "disk fills up"
 
@@ -64,7 +66,7 @@ class RebuildScenario(TrialScenario):
     `kinds`: the kind of each index.
     `due_s`: when the policy of an expiring or shrinking index acts, and when that of a series may roll it over.
     `follows_advice`: the operator makes a write index explicit when Shardlift asks for that.
-    `has_catch_all`: a template matches every name.
+    `has_catch_all`: an index template matches every name, and the template of an ISM policy matches every copy.
     """
 
     kinds: tuple[IndexKind, ...]
@@ -72,6 +74,10 @@ class RebuildScenario(TrialScenario):
     follows_advice: bool
     has_catch_all: bool
     mishaps: tuple[TriggeredFault, ...]
+
+    @property
+    def images(self) -> tuple[Image, ...]:
+        return _ISM_IMAGES if has_ism(self.seed) else _ILM_IMAGES
 
     def has_only_faults(self, *kinds: str) -> bool:
         """Return whether Shardlift can work without interruption, apart from damage to a copy and these faults."""

@@ -5,30 +5,31 @@ from pathlib import Path
 from shardlift.background.loops import Loops
 from shardlift.jobs.operations import OperationStatus
 from shardlift.model import ReindexPlan
+from shardlift.model.rebuilt_names import get_original_name
 from shardlift.service.service import Service
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.index_creation import roll_over
 from shardlift.simulator.lifecycle import run_policies
 from trials.faults import inject_fault
-from trials.policies import ILM_AT_WORK
+from trials.policies import POLICY_AT_WORK
 from trials.rebuilds.cluster import DAY_S, RETENTION_DAYS, prepare_cluster
-from trials.rebuilds.invariants import RebuildInvariants, get_original_name
+from trials.rebuilds.invariants import RebuildInvariants
 from trials.rebuilds.scenario import (
     DELETED,
     EMPTIED,
     FULL_DISK,
-    IMAGES,
     LOST_SHARD,
     TIGHT_DISK,
     IndexKind,
     RebuildScenario,
 )
-from trials.scenario import ScenarioFault
+from trials.scenario import ScenarioFault, has_ism
 from trials.triggered_faults import TriggeredFaultTrial
 
 _TRIAL_TIMEOUT_S = 3600.0
 _POLL_INTERVAL_S = 8.0
 _DISK_SHARES = {TIGHT_DISK: 0.91, FULL_DISK: 0.97}
+_ISM_POLLS_A_DAY = 8  # it takes one step each time
 _LATER_DAYS = RETENTION_DAYS + 15
 
 
@@ -40,7 +41,7 @@ class RebuildTrial(TriggeredFaultTrial):
     loops = Loops.RUNNER | Loops.SCAN
 
     def __init__(self, scenario: RebuildScenario, home: Path, template: Path) -> None:
-        super().__init__(scenario, home, template, IMAGES, scenario.mishaps)
+        super().__init__(scenario, home, template, scenario.images, scenario.mishaps)
         prepare_cluster(self.world, scenario)
         self.invariants = RebuildInvariants(scenario, self.world, self.clock, self.path)
         self.invariants.on_violation = self.violation_event.set
@@ -106,7 +107,7 @@ class RebuildTrial(TriggeredFaultTrial):
             await self._wait_for_cleanup(service)
             is_calm = not self._running_faults
             self.cluster = await service.load_cluster(self.cluster.id)  # its credentials may have been replaced
-            plan = await self._send_request("plan", lambda own: own.reindexing.plan(self.cluster, IMAGES[1]))
+            plan = await self._send_request("plan", lambda own: own.reindexing.plan(self.cluster, self.images[1]))
             if plan is not None and (self._follow_advice(plan) or not (is_calm or plan.rebuilds)):
                 plan = None
         if self.invariants.violations:
@@ -120,7 +121,7 @@ class RebuildTrial(TriggeredFaultTrial):
 
     async def _rebuild_indices(self, service: Service) -> None:
         operation = await self._send_request(
-            "rebuild", lambda own: own.reindexing.start(self.cluster, IMAGES[1], snapshot=self._wants_snapshot)
+            "rebuild", lambda own: own.reindexing.start(self.cluster, self.images[1], snapshot=self._wants_snapshot)
         )
         if operation is None:
             return
@@ -132,7 +133,7 @@ class RebuildTrial(TriggeredFaultTrial):
         if operation.error is not None:
             self.retries += 1
             self._handle_failure("the rebuild", operation.error.explanation)
-            if self.scenario.must_succeed and not ILM_AT_WORK.search(operation.error.explanation):
+            if self.scenario.must_succeed and not POLICY_AT_WORK.search(operation.error.explanation):
                 self.invariants.report_violation(f"the rebuild fails instead of waiting: {operation.error.explanation}")
             if "it is PARTIAL" in operation.error.explanation:  # a fault has destroyed a shard of an earlier copy
                 self._wants_snapshot = False
@@ -156,18 +157,19 @@ class RebuildTrial(TriggeredFaultTrial):
         return self.scenario.follows_advice and bool(implicit)
 
     def _pass_days(self) -> None:
-        """Let clients write, ILM poll and a cron job roll its series over, once a day."""
+        """Let clients write, the policies run and a cron job roll its series over, once a day."""
         self.invariants.log_event(f"-- the next {_LATER_DAYS} days")
         self.world.advance()
         if self.series is not None:
             self.series.end_rollovers()
+        polls = _ISM_POLLS_A_DAY if has_ism(self.scenario.seed) else 2
         for day in range(_LATER_DAYS):
             self.clock.jump_s += DAY_S
             self.world.write()
             self.invariants.check_indices()
             if IndexKind.CRON_SERIES in self.scenario.kinds and day == 1:
                 roll_over(self.world, IndexKind.CRON_SERIES)
-            for _ in range(2):
+            for _ in range(polls):
                 run_policies(self.world, is_poll=True)
             self.invariants.check_later_day()
             if self.invariants.violations:

@@ -7,7 +7,14 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind, format_object_kind
+from shardlift.model.cluster_objects import (
+    LIFECYCLE_POLICIES,
+    SNAPSHOT_POLICIES,
+    Body,
+    ClusterObjects,
+    ObjectKind,
+    format_object_kind,
+)
 from shardlift.model.comparison import Origin, Query
 from shardlift.planning.restore.dependencies import (
     Key,
@@ -20,7 +27,7 @@ from shardlift.planning.restore.patterns import is_pattern_match
 
 TEMPLATES = (ObjectKind.INDEX_TEMPLATE, ObjectKind.LEGACY_TEMPLATE)
 TEST_INDEX = "shardlift-template-"
-_POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)  # they might delete or merge the copies
+_POLICIES = (*LIFECYCLE_POLICIES, *SNAPSHOT_POLICIES)  # they might delete or merge the copies, or delete snapshots
 _NEEDS_OTHER_NODES = ("index.routing.allocation.", "index.write.wait_for_active_shards")
 _DOC_FIELD = re.compile(r"doc(?:\[['\"]([^'\"]{1,200})['\"]\]|\.(\w{1,200})\.)")
 

@@ -39,6 +39,7 @@ class Call:
     `extra_timeout_s`: additional timeout for a slow operation.
     `accepts_master_timeout`: the endpoint accepts `master_timeout`.
     `has_empty_response`: a successful response has no body.
+    `has_raw_sources`: each `_source` of the response is returned as text, as in `engine.raw_sources`.
     `anonymous`: send no Authorization header.
     """
 
@@ -51,6 +52,7 @@ class Call:
     extra_timeout_s: float = 0
     accepts_master_timeout: bool = False
     has_empty_response: bool = False
+    has_raw_sources: bool = False
     anonymous: bool = False
     declared_effect: Effect = Effect.ONCE
 
@@ -150,6 +152,10 @@ def join_fields(prefix: str, names: tuple[str, ...]) -> str:
 
 def join_names(names: Iterable[str]) -> str:
     return ",".join(quote(name, safe="") for name in names)
+
+
+NAMES_PER_CHANGE = 100
+"""The most indices that one request changes. The master applies them in one update of the cluster state."""
 
 
 def split_names(names: Iterable[str], count_max: int) -> Iterator[list[str]]:
@@ -574,17 +580,33 @@ def build_modify_data_stream_call(actions: list[dict[str, object]]) -> Call:
     return Call("POST", "/_data_stream/_modify", body={"actions": actions})
 
 
-def build_open_scroll_call(old: str, size: int) -> Call:
+def build_open_scroll_call(old: str, size: int, *, has_sources: bool = True) -> Call:
     """Build the request that opens a scroll and returns its first page."""
     body = {"size": size, "sort": ["_doc"], "track_total_hits": True, "version": True}
+    body |= {} if has_sources else {"_source": False}
     path = f"{_format_index_path(old)}/_search"
-    return Call("POST", path, {"scroll": _SCROLL}, body, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE)
+    return Call(
+        "POST",
+        path,
+        {"scroll": _SCROLL},
+        body,
+        extra_timeout_s=_FLUSH_TIMEOUT_S,
+        declared_effect=Effect.NONE,
+        has_raw_sources=True,
+    )
 
 
 def build_next_scroll_page_call(scroll: str) -> Call:
     """Build the request for a scroll's next page. Repeating it skips a page, so callers must count the documents."""
     body = {"scroll": _SCROLL, "scroll_id": scroll}
-    return Call("POST", "/_search/scroll", body=body, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE)
+    return Call(
+        "POST",
+        "/_search/scroll",
+        body=body,
+        extra_timeout_s=_FLUSH_TIMEOUT_S,
+        declared_effect=Effect.NONE,
+        has_raw_sources=True,
+    )
 
 
 def build_bulk_call(new: str, lines: str) -> Call:

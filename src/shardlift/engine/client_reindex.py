@@ -1,19 +1,19 @@
 """Client-side reindexing, for engines without the reindex module."""
 
 import asyncio
-import json
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from shardlift.engine import calls
+from shardlift.engine.raw_sources import format_bulk_entry
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
 from shardlift.model import ReindexTask
 
 _PAGE_SIZE = 500
-_REQUEST_MAX = 10 << 20  # bytes; by default, engines reject requests over 100 MB
+_REQUEST_MAX = 10 << 20  # characters of up to four bytes; by default, engines reject requests over 100 MB
 _SUCCESS_STATUSES = frozenset({200, 201, 409})  # 409: the document already exists
 _BUSY = 429
 _RETRY_DELAYS_S = (1.0, 5.0, 20.0, 60.0)  # backoff while a node is too busy to accept a bulk request
@@ -78,8 +78,7 @@ def _build_bulk_bodies(hits: list[dict[str, Any]]) -> Iterator[str]:
     for hit in hits:
         routing = {"routing": hit["_routing"]} if "_routing" in hit else {}
         action = {"index": {"_id": hit["_id"], "version": hit["_version"], "version_type": "external", **routing}}
-        source = hit["_source"]
-        lines = "".join(f"{json.dumps(line)}\n" for line in (action, source))
+        lines = format_bulk_entry(action, hit["_source"])
         if body and len(body) + len(lines) > _REQUEST_MAX:
             yield body
             body = ""

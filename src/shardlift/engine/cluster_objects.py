@@ -13,15 +13,25 @@ from urllib.parse import quote
 from shardlift.engine import calls, parsers
 from shardlift.engine.calls import Call, Requester
 from shardlift.engine.failures import format_engine_error
+from shardlift.engine.ism import RestIsm
 from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.snapshots import SM_POLICIES
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind, PolicyStep
+from shardlift.model.cluster_objects import (
+    ISM_OBJECTS,
+    SM_OBJECTS,
+    Body,
+    ClusterObjects,
+    IndexLinks,
+    ObjectKind,
+    PolicyStep,
+)
+from shardlift.model.ism import IsmState
 
 _EXTRA_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
-_SEARCH_SIZE_MAX = 10_000
 _STEP_FIELDS = tuple(f"indices.*.ilm.{name}" for name in ("phase", "action", "step", "creation_date"))
 _STATE_FIELDS = (
     "templates", "index_template", "component_template", "ingest", "search_pipeline", "stored_scripts",
@@ -29,10 +39,13 @@ _STATE_FIELDS = (
     "indices.*.rollover_info.*.time", "indices.*.settings.*pipeline", "indices.*.settings.*lifecycle*",
     "indices.*.settings.*creation_date", "indices.*.settings.*analysis*_path", "index_lifecycle.operation_mode",
     "lifecycle_operation.ilm_operation_mode", "indices.*.settings.*rollover_alias", "indices.*.routing_num_shards",
-    *_STEP_FIELDS,
+    "indices.*.settings.*shardlift_write_block", "indices.*.settings.*auto_manage",
+    "snapshot_lifecycle.policies.*.policy", *_STEP_FIELDS,
 )  # fmt: skip
 # Elasticsearch 9.2 reports these with templates and pipelines, and rejects them in a request.
 _SYSTEM_FIELDS = frozenset({"created_date", "created_date_millis", "modified_date", "modified_date_millis"})
+# The fields of a snapshot management policy that its author has written. The plugin adds the others.
+_SM_FIELDS = ("description", "creation", "deletion", "snapshot_config", "notification", "enabled")
 _TEMPLATES = frozenset({ObjectKind.COMPONENT_TEMPLATE, ObjectKind.INDEX_TEMPLATE, ObjectKind.LEGACY_TEMPLATE})
 
 STATE = Call(
@@ -42,11 +55,6 @@ STATE = Call(
     extra_timeout_s=_EXTRA_TIMEOUT_S,
     accepts_master_timeout=True,
 )
-# Without the plugin, OpenSearch responds with 400.
-ISM_POLICIES = Call(
-    "GET", "/_plugins/_ism/policies", {"size": str(_SEARCH_SIZE_MAX)}, accepted_statuses=frozenset({400})
-)
-ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 class RestObjects:
@@ -63,9 +71,9 @@ class RestObjects:
         unreadable: list[str] = []
         errors: dict[str, str] = {}
 
-        async def fetch_optional[T](call: Call, read: Callable[[Json], T], description: str) -> T | None:
+        async def fetch_optional[T](request: Awaitable[T], description: str) -> T | None:
             try:
-                return await self._fetch(call, read)
+                return await request
             except EngineError as error:
                 unreadable.append(description)
                 if error.status != HTTPStatus.FORBIDDEN:  # for example, the ISM index is unavailable
@@ -74,32 +82,29 @@ class RestObjects:
 
         objects = await self.read_metadata()
         call = build_aliases_call(hidden=await self._supports_closed_indices())
-        defined = await fetch_optional(call, parse_alias_definitions, "alias definitions") or {}
+        defined = await fetch_optional(self._fetch(call, parse_alias_definitions), "alias definitions") or {}
         aliases = {
             owner: {name: defined.get(owner, {}).get(name) for name in names}
             for owner, names in objects.aliases.items()
         }
         definitions = dict(objects.definitions)
-        managed = None
-        if engine is EngineKind.OPENSEARCH and (
-            policies := await fetch_optional(ISM_POLICIES, parse_ism_policies, "ISM policies")
-        ):
-            definitions[ObjectKind.ISM_POLICY] = policies
-            managed = await fetch_optional(ISM_MANAGED, parse_ism_assignments, "ISM assignments")
+        ism = IsmState()
+        if engine is EngineKind.OPENSEARCH:
+            ism = await fetch_optional(RestIsm(self._fetch).read(), ISM_OBJECTS) or ism
+            definitions[ObjectKind.ISM_POLICY] = ism.policies
+            scheduled = await fetch_optional(self._fetch(SM_POLICIES, parse_sm_policies), SM_OBJECTS)
+            definitions[ObjectKind.SM_POLICY] = scheduled or {}
         return replace(
             objects,
-            definitions=definitions,
+            definitions={kind: bodies for kind, bodies in definitions.items() if bodies},
             aliases=aliases,
-            ism_policies=managed or {},
+            ism_positions=ism.positions,
             unreadable=tuple(unreadable),
             read_errors=errors,
         )
 
     async def read_metadata(self) -> ClusterObjects:
         return await self._fetch(STATE, parse_cluster_objects)
-
-    async def fetch_ism_policies(self) -> Mapping[str, Body]:
-        return await self._fetch(ISM_POLICIES, parse_ism_policies)
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         await self._apply_change(build_create_object_call(kind, name, body))
@@ -111,11 +116,6 @@ class RestObjects:
                 accepted_statuses=_NON_RETRYABLE_STATUSES,
             )
         )
-
-    async def set_ism_policy(self, index: str, policy: str | None) -> None:
-        problem = await self._fetch(build_ism_assignment_call(index, policy), parse_ism_failure)
-        if problem and "does not have a policy" not in problem:
-            raise ChangeRefusedError(problem, status=HTTPStatus.BAD_REQUEST.value)
 
     async def _apply_change(self, call: Call) -> None:
         if problem := await self._fetch(call, parse_rejection_reason):
@@ -129,12 +129,8 @@ def build_aliases_call(*, hidden: bool) -> Call:
 def build_create_object_call(kind: ObjectKind, name: str, body: Body) -> Call:
     params = {"create": "true"} if kind in _TEMPLATES else {}
     path = f"/{kind.path.format(quote(name, safe=''))}"
-    return Call("PUT", path, params, body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S)
-
-
-def build_ism_assignment_call(index: str, policy: str | None) -> Call:
-    action, body = ("remove", None) if policy is None else ("add", {"policy_id": policy})
-    return Call("POST", f"/_plugins/_ism/{action}/{quote(index, safe='')}", body=body)
+    method = "POST" if kind is ObjectKind.SM_POLICY else "PUT"
+    return Call(method, path, params, body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def parse_rejection_reason(body: Json) -> str:
@@ -157,6 +153,11 @@ def parse_cluster_objects(state: Json) -> ClusterObjects:
             name: tuple(index["index_name"] for index in entry["indices"])
             for name, entry in streams.get("data_stream", {}).items()
         },
+        stream_retentions={
+            name: lifecycle.get("data_retention")
+            for name, entry in streams.get("data_stream", {}).items()
+            if (lifecycle := entry.get("lifecycle")) is not None and lifecycle.get("enabled", True)
+        },
         indices={name: _parse_index_links(entry) for name, entry in indices.items()},
         is_ilm_stopped=_parse_ilm_mode(metadata) != "RUNNING",
     )
@@ -171,9 +172,10 @@ def _parse_ilm_mode(metadata: Json) -> str:
 def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
     """Return the object definitions by kind and name.
 
-    Only `policy` is kept from an ILM entry, because the entry also contains its author's credentials.
+    Only `policy` is kept from an ILM or SLM entry, because the entry also contains its author's credentials.
     """
     policies = metadata.get("index_lifecycle", {}).get("policies", {})
+    schedules = metadata.get("snapshot_lifecycle", {}).get("policies", {})
     definitions = {
         ObjectKind.STORED_SCRIPT: {
             name: {"script": entry} for name, entry in metadata.get("stored_scripts", {}).items()
@@ -184,6 +186,7 @@ def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
         ObjectKind.COMPONENT_TEMPLATE: metadata.get("component_template", {}).get("component_template", {}),
         ObjectKind.INDEX_TEMPLATE: metadata.get("index_template", {}).get("index_template", {}),
         ObjectKind.LEGACY_TEMPLATE: metadata.get("templates", {}),
+        ObjectKind.SLM_POLICY: {name: entry["policy"] for name, entry in schedules.items()},
     }
     return {
         kind: {name: {key: body[key] for key in body if key not in _SYSTEM_FIELDS} for name, body in bodies.items()}
@@ -238,17 +241,6 @@ def parse_alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
     return {owner: entry["aliases"] for owner, entry in body.items()}
 
 
-def parse_ism_policies(body: Json) -> dict[str, Body]:
-    return {entry["_id"]: {"policy": entry["policy"]} for entry in body.get("policies", ())}
-
-
-def parse_ism_assignments(body: Json) -> dict[str, str]:
-    """Return the ISM policy ID of each managed index, ignoring the total count in the response."""
-    return {
-        name: entry["policy_id"] for name, entry in body.items() if isinstance(entry, dict) and entry.get("policy_id")
-    }
-
-
-def parse_ism_failure(body: Json) -> str:
-    """Return the failure reasons in an ISM response. ISM returns status 200 even if the operation failed."""
-    return "; ".join(failure["reason"] for failure in body["failed_indices"])
+def parse_sm_policies(body: Json) -> dict[str, Body]:
+    policies = (entry["sm_policy"] for entry in body.get("policies", ()))
+    return {policy["name"]: {key: policy[key] for key in _SM_FIELDS if key in policy} for policy in policies}

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from shardlift.engine.calls import Call, Effect
 from shardlift.engine.transport import Json
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues, WordProbe
 
 _EXTRA_TIMEOUT_S = 120.0  # a random sample visits every document
 # The field's own format would hide a date that it has misread. Unlike the built-in formats, this one prints any year.
@@ -44,6 +44,22 @@ def build_field_count_call(index: str, field: str, nested_path: str | None) -> C
     exists = {"exists": {"field": field}}
     query = exists if nested_path is None else {"nested": {"path": nested_path, "query": exists}}
     return _make_search(index, {"size": 0, "track_total_hits": True, "query": query})
+
+
+def build_word_counts_call(index: str, documents: Sequence[DocumentKey], probes: Sequence[WordProbe]) -> Call:
+    """Build the search that counts how many of the documents each probe finds."""
+    filters: list[object] = []
+    for probe in probes:
+        query = {
+            "bool": {"should": [{"match": {probe.field: {"query": word, "lenient": True}}} for word in probe.words]}
+        }
+        filters.append(query if probe.nested_path is None else {"nested": {"path": probe.nested_path, "query": query}})
+    aggregation = {"probes": {"filters": {"filters": filters}}}
+    return _make_search(index, {"size": 0, "query": _make_documents_query(documents), "aggs": aggregation})
+
+
+def parse_word_counts(response: Json) -> list[int]:
+    return [bucket["doc_count"] for bucket in response["aggregations"]["probes"]["buckets"]]
 
 
 def _make_search(index: str, body: Mapping[str, object]) -> Call:

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from shardlift.engine import calls, cluster_objects, indexed_values, parsers, samples
+from shardlift.engine import calls, cluster_objects, indexed_values, parsers, samples, sources
 from shardlift.engine.client_reindex import ClientReindexer
 from shardlift.engine.failures import INDEX_EXISTS, format_engine_error
 from shardlift.engine.index_roles import fetch_index_roles
@@ -22,7 +22,7 @@ from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Ver
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
@@ -142,6 +142,30 @@ class RestIndices:
         response = await self._transport.request(indexed_values.build_random_sample_call(name, size))
         return sorted(map(indexed_values.parse_document_key, samples.parse_hits(response)))
 
+    async def list_documents(self, name: str, hits_max: int) -> list[DocumentKey]:
+        documents = list[DocumentKey]()
+        page = await self._transport.request(calls.build_open_scroll_call(name, hits_max, has_sources=False))
+        while hits := samples.parse_hits(page):
+            documents += map(indexed_values.parse_document_key, hits)
+            page = await self._transport.request(calls.build_next_scroll_page_call(page["_scroll_id"]))
+        await self._transport.request(samples.build_clear_scroll_call(page["_scroll_id"]))
+        return documents
+
+    async def sample_shard(self, name: str, shard: int, size: int, *, is_random: bool) -> list[DocumentKey]:
+        response = await self._transport.request(
+            sources.build_shard_sample_call(name, shard, size, is_random=is_random)
+        )
+        return list(map(indexed_values.parse_document_key, samples.parse_hits(response)))
+
+    async def fetch_sources(self, name: str, documents: Sequence[DocumentKey]) -> list[str | None]:
+        return sources.parse_sources(await self._transport.request(sources.build_get_sources_call(name, documents)))
+
+    async def count_word_matches(
+        self, name: str, documents: Sequence[DocumentKey], probes: Sequence[WordProbe]
+    ) -> list[int]:
+        response = await self._transport.request(indexed_values.build_word_counts_call(name, documents, probes))
+        return indexed_values.parse_word_counts(response)
+
     async def fetch_indexed_values(
         self, name: str, documents: Sequence[DocumentKey], group: FieldGroup
     ) -> IndexedValues:
@@ -230,7 +254,7 @@ class RestIndices:
             await self._transport.request(calls.build_rollover_call(name))
 
     async def fetch_rollover_time_ms(self, name: str) -> int | None:
-        return parsers.parse_rollover_time_ms(await self._transport.request(calls.build_rollover_info_call(name)))
+        return parsers.parse_rollover_time_ms(await self._transport.request(calls.build_rollover_info_call(name)), name)
 
     async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         actions = (("remove_backing_index", old), ("add_backing_index", new))

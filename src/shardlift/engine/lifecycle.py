@@ -7,12 +7,14 @@ and ISM, need an explain request, which has a permission of its own.
 from contextlib import suppress
 
 from shardlift.engine.calls import Call, Requester
-from shardlift.engine.cluster_objects import ISM_MANAGED, ISM_POLICIES, STATE, parse_cluster_objects, parse_ism_policies
+from shardlift.engine.cluster_objects import STATE, parse_cluster_objects
+from shardlift.engine.ism import RestIsm
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ILM_POLICY
-from shardlift.model.lifecycle import PolicyError, PolicyStatus
+from shardlift.model.ism import IsmPolicy, IsmPosition
+from shardlift.model.lifecycle import ActionTimeout, PolicyError, PolicyStatus, parse_ms
 
 ILM_EXPLAIN = Call("GET", "/*/_ilm/explain", {"filter_path": "indices.*.step,indices.*.action"})
 
@@ -20,7 +22,7 @@ ILM_EXPLAIN = Call("GET", "/*/_ilm/explain", {"filter_path": "indices.*.step,ind
 async def fetch_policy_status(fetch: Requester, engine: EngineKind) -> PolicyStatus:
     """Return the status of the engine's policies. For OpenSearch, ISM's configuration index must exist."""
     if engine is EngineKind.OPENSEARCH:
-        return await _fetch_ism_status(fetch)
+        return await fetch_ism_status(RestIsm(fetch))
     objects = await fetch(STATE, parse_cluster_objects)
     steps = {name: index.policy_step for name, index in objects.indices.items() if index.settings.get(ILM_POLICY)}
     errors: tuple[PolicyError, ...] | None = None
@@ -32,26 +34,39 @@ async def fetch_policy_status(fetch: Requester, engine: EngineKind) -> PolicySta
     return PolicyStatus(errors=errors, is_stopped=objects.is_ilm_stopped)
 
 
-async def _fetch_ism_status(fetch: Requester) -> PolicyStatus:
-    """Return the status of ISM. If the policies are unreadable, the configuration index is evidence of them."""
-    with suppress(EngineError):
-        if not await fetch(ISM_POLICIES, parse_ism_policies):
-            return PolicyStatus()
-    with suppress(EngineError):
-        return PolicyStatus(uses_ism=True, errors=await fetch(ISM_MANAGED, parse_ism_errors))
-    return PolicyStatus(uses_ism=True, errors=None)
+async def fetch_ism_status(ism: RestIsm) -> PolicyStatus:
+    """Return the status of ISM. If it is unreadable, the configuration index is evidence of policies."""
+    try:
+        state = await ism.read()
+    except EngineError:
+        return PolicyStatus(uses_ism=True, errors=None)
+    policies = {name: IsmPolicy(body) for name, body in state.policies.items()}
+    action_names = {name: policy.action_names for name, policy in policies.items()}
+    positions = state.positions.items()
+    return PolicyStatus(
+        uses_ism=bool(policies),
+        errors=tuple(
+            PolicyError(name, at.action or "initialization", is_ism=True) for name, at in positions if at.has_failed
+        ),
+        timeouts=tuple(filter(None, (_find_timeout(name, at, policies.get(at.policy)) for name, at in positions))),
+        ism_actions={name: action_names.get(at.policy, ()) for name, at in positions if not at.is_completed},
+    )
+
+
+def _find_timeout(index: str, position: IsmPosition, policy: IsmPolicy | None) -> ActionTimeout | None:
+    if position.has_failed or not (position.action_since_ms and policy and policy.has_state(position.state or "")):
+        return None
+    timeouts = [
+        action.timeout for action in policy.list_started_actions(position)[-1:] if action.name == position.action
+    ]
+    return (
+        ActionTimeout(index, position.action, position.action_since_ms + parse_ms(timeouts[0]))
+        if any(timeouts)
+        else None
+    )
 
 
 def parse_ilm_errors(body: Json) -> tuple[PolicyError, ...]:
     """Return the indices of an ILM explain response that are in the error step."""
     indices = body.get("indices", {})
     return tuple(PolicyError(name, entry["action"]) for name, entry in indices.items() if entry.get("step") == "ERROR")
-
-
-def parse_ism_errors(body: Json) -> tuple[PolicyError, ...]:
-    """Return the indices of an ISM explain response that ISM has given up on, which its retry API requires."""
-    return tuple(
-        PolicyError(name, entry.get("action", {}).get("name", "initialization"), is_ism=True)
-        for name, entry in body.items()
-        if isinstance(entry, dict) and any(entry.get(part, {}).get("failed") for part in ("action", "retry_info"))
-    )

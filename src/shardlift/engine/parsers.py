@@ -581,11 +581,13 @@ def parse_index_body(body: Json, name: str) -> IndexBody | None:
     return IndexBody(name, index["settings"], index["mappings"], index["aliases"], index.get("data_stream"))
 
 
-def parse_rollover_time_ms(body: Json) -> int | None:
-    """Return the latest rollover time in an index's metadata, which records one time per alias."""
-    indices = body.get("metadata", {}).get("indices", {})
-    times = [int(rollover["time"]) for index in indices.values() for rollover in index["rollover_info"].values()]
-    return max(times, default=None)
+def parse_rollover_time_ms(body: Json, index: str) -> int | None:
+    """Return the latest rollover time in an index's metadata, which records one time per alias.
+
+    Elasticsearch 8 also returns the other backing indices of its data stream.
+    """
+    rollovers = body.get("metadata", {}).get("indices", {}).get(index, {}).get("rollover_info", {})
+    return max((int(rollover["time"]) for rollover in rollovers.values()), default=None)
 
 
 def parse_write_tasks(body: Json, index: str) -> frozenset[str]:

@@ -30,10 +30,11 @@ from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind, PolicyStep
 from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
+from shardlift.model.ism import IsmResumption, IsmState
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.system_indices import IndexDocument
@@ -93,6 +94,20 @@ class IndicesApi(Protocol):
 
     async def sample_documents(self, name: str, size: int) -> list[DocumentKey]:
         """Return up to `size` documents, chosen at random."""
+
+    async def list_documents(self, name: str, hits_max: int) -> list[DocumentKey]:
+        """Return all documents of a small index. A repeated request can skip some, so the caller must count them."""
+
+    async def sample_shard(self, name: str, shard: int, size: int, *, is_random: bool) -> list[DocumentKey]:
+        """Return up to `size` documents of a shard: its first ones, or random ones."""
+
+    async def fetch_sources(self, name: str, documents: Sequence[DocumentKey]) -> list[str | None]:
+        """Return the stored text of each document, or None if it is missing. This does not use a search."""
+
+    async def count_word_matches(
+        self, name: str, documents: Sequence[DocumentKey], probes: Sequence[WordProbe]
+    ) -> list[int]:
+        """Return how many of these documents each probe finds."""
 
     async def fetch_indexed_values(
         self, name: str, documents: Sequence[DocumentKey], group: FieldGroup
@@ -251,8 +266,14 @@ class RestoresApi(Protocol):
         The engine overwrites closed indices, and rejects a duplicate request.
         """
 
-    async def set_closed(self, index: str, *, closed: bool) -> None:
-        """Close or open an index, without waiting for its shards."""
+    async def set_closed(self, indices: Sequence[str], *, closed: bool) -> None:
+        """Close or open indices with one request, without waiting for their shards. See `calls.split_names`."""
+
+    async def put_settings(self, indices: Sequence[str], settings: Mapping[str, object]) -> None:
+        """Update the settings of any number of indices. A value of None removes the setting."""
+
+    async def fetch_deletion_times(self) -> Mapping[str, float]:
+        """Return the Unix time of the latest deletion of each name. By default, the engine remembers 500 deletions."""
 
     async def fetch_progress(self) -> ObservedRestores:
         """Return the progress of all indices restored from snapshots, including those restored by other clients."""
@@ -276,17 +297,27 @@ class ObjectsApi(Protocol):
     async def read_metadata(self) -> ClusterObjects:
         """Return only what the cluster state has, which lacks alias definitions and ISM data. This is one request."""
 
-    async def fetch_ism_policies(self) -> Mapping[str, Body]:
-        """Return OpenSearch's ISM policies by ID. There are none without the plugin."""
-
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         """Create an object. The caller must ensure that the name is not in use."""
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
         """Apply alias actions atomically."""
 
-    async def set_ism_policy(self, index: str, policy: str | None) -> None:
-        """Attach an ISM policy to the index. None detaches its policy, if it has one."""
+
+class IsmApi(Protocol):
+    """The Index State Management (ISM) plugin of OpenSearch. The methods raise EngineError like those of `Engine`."""
+
+    async def has_policies(self) -> bool:
+        """Return whether the cluster has the plugin, and a policy."""
+
+    async def read(self, index: str = "") -> IsmState:
+        """Return all policies, and the position of this index or of all. A position appears a second after `resume`."""
+
+    async def detach(self, indices: Sequence[str]) -> None:
+        """Detach the policies of those indices that have one."""
+
+    async def resume(self, indices: Sequence[str], resumption: IsmResumption) -> None:
+        """Attach a policy at the start of a state, in place of any other. This takes several requests."""
 
 
 class SamplesApi(Protocol):
@@ -329,6 +360,7 @@ class Engine(Protocol):
     indices: IndicesApi
     restores: RestoresApi
     objects: ObjectsApi
+    ism: IsmApi
     samples: SamplesApi | None = None  # a simulated cluster has no documents
     system_indices: SystemIndicesApi | None = None
 

@@ -17,6 +17,7 @@ from shardlift.engine.authentication import find_api_prefix
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
+from shardlift.engine.ism import RestIsm
 from shardlift.engine.lifecycle import fetch_policy_status
 from shardlift.engine.outcomes import PENDING_FACTOR
 from shardlift.engine.plugin_lists import complete_plugins, find_known_plugins
@@ -85,6 +86,7 @@ class RestEngine(RestSnapshots, Engine):
         self.pending_timeout_s = PENDING_FACTOR * transport.slow_timeout_s
         self.indices: RestIndices = RestIndices(transport)
         self.restores: RestRestores = RestRestores(self._fetch, self._supports_closed_indices)
+        self.ism = RestIsm(self._fetch)
         self.objects: RestObjects = RestObjects(self._fetch, self._supports_closed_indices)
         self.samples: RestSamples = RestSamples(transport)
         self.system_indices: RestSystemIndices = RestSystemIndices(transport)

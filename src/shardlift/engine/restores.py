@@ -14,13 +14,24 @@ from itertools import chain
 from urllib.parse import quote
 
 from shardlift.engine import parsers, snapshots
-from shardlift.engine.calls import Call, Effect, Requester, build_recoveries_call, join_fields, join_names, split_names
+from shardlift.engine.calls import (
+    NAMES_PER_CHANGE,
+    Call,
+    Effect,
+    Requester,
+    build_recoveries_call,
+    join_fields,
+    join_names,
+    split_names,
+)
 from shardlift.engine.failures import extract_missing_privilege, format_engine_error, parse_error_types
+from shardlift.engine.graveyard import GRAVEYARD, parse_deletion_times
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import PolicyStep
+from shardlift.model.ism import ISM_OFF
 from shardlift.model.restore import (
     IndexRestore,
     IndexSettings,
@@ -148,13 +159,20 @@ class RestRestores:
         if (error := await self._fetch(build_restore_call(order), parse_restore_error)) is not None:
             raise error
 
-    async def set_closed(self, index: str, *, closed: bool) -> None:
+    async def set_closed(self, indices: Sequence[str], *, closed: bool) -> None:
         call = build_open_or_close_call(
-            index, closed=closed, waits_for_shards=not closed or await self._supports_closed_indices()
+            indices, closed=closed, waits_for_shards=not closed or await self._supports_closed_indices()
         )
         # Closing flushes each shard. A corrupt one fails at that point, so only a second request can succeed.
         if not (await self._fetch(call, is_acknowledged) or (closed and await self._fetch(call, is_acknowledged))):
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
+
+    async def put_settings(self, indices: Sequence[str], settings: Mapping[str, object]) -> None:
+        for batch in split_names(indices, NAMES_PER_CHANGE):
+            await self._fetch(build_put_settings_call(batch, settings), is_acknowledged)
+
+    async def fetch_deletion_times(self) -> Mapping[str, float]:
+        return await self._fetch(GRAVEYARD, parse_deletion_times)
 
     async def fetch_progress(self) -> ObservedRestores:
         """Return the progress of snapshot restores.
@@ -235,6 +253,8 @@ def build_restore_call(order: RestoreSpec) -> Call:
         body["feature_states"] = [*order.feature_states] or ["none"]
     if order.ignored_settings:
         body["ignore_index_settings"] = [*order.ignored_settings]
+    if order.is_exempt_from_ism:
+        body["index_settings"] = ISM_OFF
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_format_snapshot_path(order.repository, order.snapshot)}/_restore"
@@ -247,13 +267,17 @@ def build_restore_call(order: RestoreSpec) -> Call:
     )
 
 
-def build_open_or_close_call(index: str, *, closed: bool, waits_for_shards: bool) -> Call:
-    """Build the request that opens or closes an index.
+def build_put_settings_call(indices: Sequence[str], settings: Mapping[str, object]) -> Call:
+    return Call("PUT", f"/{join_names(indices)}/_settings", body=settings, accepts_master_timeout=True)
+
+
+def build_open_or_close_call(indices: Sequence[str], *, closed: bool, waits_for_shards: bool) -> Call:
+    """Build the request that opens or closes indices.
 
     Pass `waits_for_shards=True` if the engine waits for active shards by default. The request then disables that wait,
     because the shards of a damaged index never become active.
     """
-    path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
+    path = f"/{join_names(indices)}/{'_close' if closed else '_open'}"
     return Call(
         "POST",
         path,

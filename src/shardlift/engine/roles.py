@@ -81,6 +81,7 @@ _RESTORE: Mapping[EngineKind, _Role] = {
             *(f"cluster:admin/{kind}/put" for kind in ("script", "ingest/pipeline", "search/pipeline")),
             "cluster:admin/component_template/put",
             "cluster:admin/opendistro/ism/*",
+            "cluster:admin/opensearch/snapshot_management/policy/write",
             *(f"indices:admin/{kind}/put" for kind in ("index_template", "template")),
         ],
         "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["manage"]}],

@@ -40,24 +40,25 @@ class RestSamples:
 
     async def iter_index_metadata(self, names: Sequence[str]) -> AsyncIterator[IndexMetadata]:
         for page in split_names(names, _NAMES_PER_REQUEST):
-            for index in parse_index_metadata(
-                await self._transport.request(build_index_metadata_call(join_names(page)))
-            ):
-                yield index
+            state = await self._transport.request(build_index_metadata_call(join_names(page)))
+            for index in parse_index_metadata(state):
+                if index.name in page:  # Elasticsearch 8 adds the other backing indices of a data stream
+                    yield index
 
-    async def scroll_documents(self, index: str, *, versions: bool = False) -> AsyncGenerator[list[dict[str, Any]]]:
+    async def scroll_documents(self, index: str, *, exact: bool = False) -> AsyncGenerator[list[dict[str, Any]]]:
+        """Yield pages of hits. With `exact`, they have their versions, and their sources as text."""
         first = parse_hits(
-            await self._transport.request(build_search_call(index, _FIRST_PAGE, scroll=False, versions=versions))
+            await self._transport.request(build_search_call(index, _FIRST_PAGE, scroll=False, exact=exact))
         )
         if len(first) < _FIRST_PAGE:
             yield first
             return
         size = max(1, min(_PAGE_MAX, _PAGE_BYTES * len(first) // len(json.dumps(first))))
-        page = await self._transport.request(build_search_call(index, size, scroll=True, versions=versions))
+        page = await self._transport.request(build_search_call(index, size, scroll=True, exact=exact))
         try:
             while hits := parse_hits(page):  # an empty page ends the scroll
                 yield hits
-                page = await self._transport.request(build_scroll_call(page["_scroll_id"]))
+                page = await self._transport.request(build_scroll_call(page["_scroll_id"], exact=exact))
         finally:
             with suppress(EngineError):  # the scroll expires anyway
                 await self._transport.request(build_clear_scroll_call(page["_scroll_id"]))
@@ -83,17 +84,26 @@ def build_index_metadata_call(names: str) -> Call:
     )
 
 
-def build_search_call(index: str, size: int, *, scroll: bool, versions: bool = False) -> Call:
+def build_search_call(index: str, size: int, *, scroll: bool, exact: bool = False) -> Call:
     """Build a search for documents in index order, which is the cheapest sort order."""
     params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
-    body = {"size": size, "sort": ["_doc"]} | ({"version": True} if versions else {})
+    body = {"size": size, "sort": ["_doc"]} | ({"version": True} if exact else {})
     path = f"/{quote(index, safe='')}/_search"
-    return Call("POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
+    return Call(
+        "POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE, has_raw_sources=exact
+    )
 
 
-def build_scroll_call(scroll: str) -> Call:
+def build_scroll_call(scroll: str, *, exact: bool) -> Call:
     body = {"scroll": _SCROLL, "scroll_id": scroll}
-    return Call("POST", "/_search/scroll", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
+    return Call(
+        "POST",
+        "/_search/scroll",
+        body=body,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        declared_effect=Effect.NONE,
+        has_raw_sources=exact,
+    )
 
 
 def build_clear_scroll_call(scroll: str) -> Call:

@@ -31,6 +31,7 @@ from shardlift.engine.calls import (
     split_names,
 )
 from shardlift.engine.failures import format_engine_error
+from shardlift.engine.graveyard import GRAVEYARD, parse_deletion_times
 from shardlift.engine.mounts import search_mount_sources
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import ProbeError
@@ -48,6 +49,7 @@ from shardlift.model.backups import (
     find_mounted_indices,
     find_observed_mounts,
 )
+from shardlift.model.rebuilt_names import is_rebuilt_name
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.snapshot import Restore, RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
@@ -312,6 +314,10 @@ class RestSnapshots(ABC):
             observation = replace(
                 observation, restores=await self._fetch_optional(self._fetch_restores(observation)) or {}
             )
+            if any(is_rebuilt_name(index.name) for index in observation.indices):
+                if (deletions := await self._fetch_optional(self._fetch(GRAVEYARD, parse_deletion_times))) is None:
+                    return observation
+                observation = replace(observation, deletions=deletions)
             if any(plugin.name == _SM_PLUGIN for node in observation.nodes for plugin in node.plugins):
                 with_policy |= await self._fetch_sm_repositories()
         search = SnapshotSearch(self, timeout_s=self.repository_s)

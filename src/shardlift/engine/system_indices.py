@@ -10,11 +10,14 @@ from shardlift.engine import calls
 from shardlift.engine.calls import Call, Effect
 from shardlift.engine.failures import format_engine_error, parse_error_types
 from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.raw_sources import format_bulk_entry
 from shardlift.engine.read_filters import is_security_enabled, is_unrestricted_client
 from shardlift.engine.samples import RestSamples
+from shardlift.engine.sources import build_get_sources_call
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
+from shardlift.model.reindexing import DocumentKey
 from shardlift.model.system_indices import IndexDocument
 
 _EXTRA_TIMEOUT_S = 60.0
@@ -43,7 +46,7 @@ class RestSystemIndices:
 
     async def scroll_documents(self, index: str) -> AsyncGenerator[list[IndexDocument]]:
         page, size_bytes = list[IndexDocument](), 0
-        async with aclosing(RestSamples(self._transport).scroll_documents(index, versions=True)) as results:
+        async with aclosing(RestSamples(self._transport).scroll_documents(index, exact=True)) as results:
             async for hits in results:
                 for hit in hits:
                     page.append(parse_document(hit))
@@ -53,7 +56,8 @@ class RestSystemIndices:
                         page, size_bytes = [], 0
 
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
-        docs = (await self._transport.request(build_multi_get_call(index, wanted)))["docs"]
+        keys = [DocumentKey(document.id, document.routing or "") for document in wanted]
+        docs = (await self._transport.request(build_get_sources_call(index, keys)))["docs"]
         if any("found" not in doc for doc in docs):
             raise EngineError(f"a shard of {index} did not return its documents")
         return [parse_document(doc) if doc["found"] else None for doc in docs]
@@ -99,17 +103,10 @@ class RestSystemIndices:
         await self._transport.request(FLUSH_SECURITY_CACHE)
 
 
-def build_multi_get_call(index: str, documents: Sequence[IndexDocument]) -> Call:
-    body = {"docs": [_build_reference(document) for document in documents]}
-    path = f"/{quote(index, safe='')}/_mget"
-    return Call("POST", path, body=body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
-
-
 def build_create_documents_call(index: str, documents: Sequence[IndexDocument], *, keeps_versions: bool) -> Call:
     """Build a bulk request that bypasses the index's default pipeline."""
     build_action = _build_versioned_action if keeps_versions else _build_create_action
-    lines = (line for document in documents for line in (build_action(document), document.source))
-    body = "".join(f"{json.dumps(line)}\n" for line in lines)
+    body = "".join(format_bulk_entry(build_action(document), document.source) for document in documents)
     path = f"/{quote(index, safe='')}/_bulk"
     params = {"pipeline": "_none"}
     return Call("POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.REPEATABLE)
@@ -133,7 +130,7 @@ def build_create_index_with_aliases_call(index: IndexBody) -> Call:
 
 
 def parse_document(hit: Json) -> IndexDocument:
-    return IndexDocument(hit["_id"], hit.get("_source", {}), hit.get("_routing"), hit.get("_version", 1))
+    return IndexDocument(hit["_id"], hit.get("_source", "{}"), hit.get("_routing"), hit.get("_version", 1))
 
 
 def _build_reference(document: IndexDocument) -> dict[str, str]:

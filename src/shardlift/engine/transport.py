@@ -6,7 +6,7 @@ Responses from a different cluster are rejected (`engine.identity`).
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
@@ -35,6 +35,7 @@ from shardlift.engine.identity import ClusterIdentity
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.outcomes import is_conclusive
+from shardlift.engine.raw_sources import decode_with_raw_sources
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import ConnectionProblem, EngineError
 from shardlift.messages.remedy import advise
@@ -200,8 +201,9 @@ class Transport:
         success = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
         if success and call.has_empty_response and not text:
             return {}
+        decode: Callable[[str], Json] = decode_with_raw_sources if call.has_raw_sources else json.loads
         try:
-            body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE_RESPONSE_LENGTH else json.loads(text)
+            body = await asyncio.to_thread(decode, text) if len(text) > _LARGE_RESPONSE_LENGTH else decode(text)
         except ValueError, RecursionError:
             if success:
                 raise CallError(f"{name} returned a response that is not JSON", may_be_applied=True) from None

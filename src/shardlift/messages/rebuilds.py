@@ -2,18 +2,23 @@
 
 from collections.abc import Sequence
 
+_NAMES_MAX = 100
+
 UPDATE_DELETION_JOBS = (
-    "Jobs that delete these indices by name or prefix must be updated to the new names, because an index cannot be "
-    "deleted through an alias."
+    "Update the jobs that select these indices by name or prefix. A job that deletes by name will miss them, because "
+    "an index cannot be deleted through an alias. A job that spares by name, as in *,-logs-*, will delete them."
 )
 
 
-def describe_new_names(names: Sequence[str], names_max: int = 100) -> str:
+def describe_new_names(names: Sequence[str], names_max: int = _NAMES_MAX) -> str:
     """Return sentences that give the new names and their consequence, or an empty string if there are none."""
-    more = f" and {len(names) - names_max} more" if len(names) > names_max else ""
-    return f"New names: {', '.join(names[:names_max])}{more}. {UPDATE_DELETION_JOBS}" if names else ""
+    return f"New names: {_join_names(names, names_max)}. {UPDATE_DELETION_JOBS}" if names else ""
 
 
 def describe_rollovers(targets: Sequence[str]) -> str:
     """Return a sentence that lists the aliases and data streams to roll over, or an empty string if there are none."""
-    return f"Rolled over first, so that clients write to a new index: {', '.join(targets)}." if targets else ""
+    return f"Rolled over first, so that clients write to a new index: {_join_names(targets)}." if targets else ""
+
+
+def _join_names(names: Sequence[str], names_max: int = _NAMES_MAX) -> str:
+    return ", ".join(names[:names_max]) + (f" and {len(names) - names_max} more" if len(names) > names_max else "")

@@ -5,11 +5,13 @@ This module finds the snapshot that backs up each index, and the source of each 
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from shardlift.model.image import Version
 from shardlift.model.observation import Observation, ObservedBackup, RollbackBackups
+from shardlift.model.rebuilt_names import IndexNames, get_rebuild_major, is_rebuilt_name
 from shardlift.model.snapshot import ObservedRepository, ObservedSnapshot, Restore, SnapshotState, VerificationStatus
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import can_restore, list_current_versions
@@ -32,11 +34,14 @@ class IndexLifetime:
     """What distinguishes an index from others with the same name. The times are Unix times, and None if unknown.
 
     No engine reports the index IDs in a snapshot, so times are compared instead.
+
+    `completed_at_s`: for a rebuilt index, when its original was deleted.
     """
 
     created_at_s: float | None = None
     replaced_at_s: float | None = None
     restore: Restore | None = None
+    completed_at_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,10 +146,13 @@ def exclude_lost_mounts(observation: Observation, lost: Sequence[Mount]) -> Obse
 
 def list_index_lifetimes(observation: Observation) -> dict[str, IndexLifetime]:
     lifetimes = {}
+    deleted = IndexNames(observation.deletions)
     for index in observation.indices:
         # A restored index keeps its creation date. A mounted index recovers from its snapshot on every start.
         restore = None if index.is_searchable_snapshot else observation.restores.get(index.name)
-        lifetimes[index.name] = IndexLifetime(index.created_at_s, restore=restore)
+        times_s = (observation.deletions[name] for name in deleted.list_earlier(index.name))
+        completed_at_s = min((at_s for at_s in times_s if at_s >= (index.created_at_s or 0)), default=None)
+        lifetimes[index.name] = IndexLifetime(index.created_at_s, restore=restore, completed_at_s=completed_at_s)
     return lifetimes
 
 
@@ -158,10 +166,10 @@ def add_backups(
     marked = marks.mark_snapshots(snapshots)
     indices = list_index_lifetimes(observation)
     versions = list_current_versions(marks.periods, marks.nodes)
-    latest = match_backups(indices, marked, versions[-1] if versions else None)
+    latest = match_backups(indices, marked, versions[-1] if versions else None, originals=True)
     matches, rollback = [latest], None
     if versions[1:]:
-        oldest = match_backups(indices, marked, versions[0])
+        oldest = match_backups(indices, marked, versions[0], originals=True)
         is_estimated = any(period.is_estimated and period.until is None for period in marks.periods)
         matches, rollback = [latest, oldest], RollbackBackups(versions[0], oldest.backups, is_estimated)
     unverified = {backup.repository for backup in latest.backups.values() if not backup.is_verified}
@@ -180,18 +188,28 @@ def add_backups(
 
 
 def match_backups(
-    indices: Mapping[str, IndexLifetime], snapshots: Sequence[ObservedSnapshot], version: Version | None
+    indices: Mapping[str, IndexLifetime],
+    snapshots: Sequence[ObservedSnapshot],
+    version: Version | None,
+    *,
+    originals: bool = False,
 ) -> BackupMatch:
-    """Find the latest snapshot of each index that `version` can restore. The snapshots are marked, and newest first."""
+    """Find the latest snapshot of each index that `version` can restore. The snapshots are marked, and newest first.
+
+    `originals`: the original of a rebuilt index counts too, until an upgrade leaves the version that can open it.
+    """
     match = BackupMatch()
     remaining = dict(indices)
+    copies = {name for name in indices if is_rebuilt_name(name)}
+    renamed = {name for name in copies if originals and version and get_rebuild_major(name) == version.major}
     partial: dict[str, str] = {}
     newer: ObservedSnapshot | None = None
     first_created_s = _find_first_creation_s(remaining)
     for position, snapshot in enumerate(snapshots):
         newer = snapshot if snapshot.started_at else newer
         is_explained = position < _EXPLAINED_MAX
-        if not remaining or (not is_explained and newer and _is_taken_before(newer, first_created_s)):
+        is_too_old = not is_explained and newer and _is_taken_before(newer, first_created_s)
+        if not remaining or (is_too_old and not (renamed & remaining.keys() and _is_from_major(newer, version))):
             break
         exclusion = _find_exclusion_reason(snapshot, version)
         if snapshot.indices is None:
@@ -200,8 +218,10 @@ def match_backups(
                 match.unread.append(snapshot)
             continue
         count = len(remaining)
-        for name in remaining.keys() & snapshot.indices:
-            problem = exclusion or _find_index_mismatch(snapshot, name, remaining[name])
+        for name, mismatch in _find_saved_indices(
+            snapshot, remaining, copies, renamed if _is_from_major(snapshot, version) else ()
+        ).items():
+            problem = exclusion or mismatch
             if problem is None and snapshot.state is SnapshotState.SUCCESS:
                 match.backups[name] = _make_backup(snapshot, partial.get(name, ""))
                 match.unusable.pop(name, None)
@@ -213,6 +233,33 @@ def match_backups(
         if len(remaining) < count:
             first_created_s = _find_first_creation_s(remaining)
     return match
+
+
+def _find_saved_indices(
+    snapshot: ObservedSnapshot, indices: Mapping[str, IndexLifetime], copies: AbstractSet[str], renamed: Collection[str]
+) -> dict[str, str | None]:
+    """Return the indices that the snapshot lists, each with the reason why that is no backup, or None.
+
+    `copies` are the rebuilt indices, of which `renamed` may be listed under an earlier name. An index that needed a
+    rebuild is older than the major version that took this snapshot, so no other can have had its name in between.
+    """
+    saved = snapshot.indices or ()
+    found = {name: _find_index_mismatch(snapshot, name, indices[name]) for name in indices.keys() & saved}
+    if not (copies := copies & indices.keys()) or snapshot.started_at is None:
+        return found
+    names, started_at_s = IndexNames(saved), snapshot.started_at.timestamp()
+    for name in copies:
+        index, earlier = indices[name], names.list_earlier(name)
+        is_unfinished = bool(earlier) or started_at_s < (index.completed_at_s or 0)
+        if name in found and is_unfinished:
+            found[name] = f"was taken before the rebuild of {name} had finished"
+        if earlier and name in renamed and started_at_s < (index.completed_at_s or index.created_at_s or 0):
+            found[name] = _find_index_mismatch(snapshot, earlier[0], IndexLifetime(restore=index.restore))
+    return found
+
+
+def _is_from_major(snapshot: ObservedSnapshot | None, version: Version | None) -> bool:
+    return snapshot is not None and version is not None and snapshot.version.startswith(f"{version.major}.")
 
 
 def _find_first_creation_s(indices: Mapping[str, IndexLifetime]) -> float:

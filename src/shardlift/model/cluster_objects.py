@@ -5,12 +5,19 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from shardlift.model.ism import IsmPosition, IsmState
+
 Body = Mapping[str, Any]
 
 ILM_POLICY = "index.lifecycle.name"
 INDEXING_COMPLETE = "index.lifecycle.indexing_complete"
 ORIGINATION_DATE = "index.lifecycle.origination_date"
 ROLLOVER_ALIAS = "index.lifecycle.rollover_alias"
+FUTURE_DATE = "253402214400000"
+"""An origination date at which nothing is ever due: the last day of the year 9999."""
+# Entries of `ClusterObjects.unreadable`.
+ISM_OBJECTS = "ISM policies"
+SM_OBJECTS = "snapshot management policies"
 
 
 class ObjectKind(StrEnum):
@@ -24,6 +31,8 @@ class ObjectKind(StrEnum):
     COMPONENT_TEMPLATE = "component_template"
     INDEX_TEMPLATE = "index_template"
     LEGACY_TEMPLATE = "legacy_template"
+    SLM_POLICY = "slm_policy"
+    SM_POLICY = "sm_policy"
 
     @property
     def path(self) -> str:
@@ -40,12 +49,16 @@ _PATHS = {
     ObjectKind.COMPONENT_TEMPLATE: "_component_template",
     ObjectKind.INDEX_TEMPLATE: "_index_template",
     ObjectKind.LEGACY_TEMPLATE: "_template",
+    ObjectKind.SLM_POLICY: "_slm/policy",
+    ObjectKind.SM_POLICY: "_plugins/_sm/policies",
 }
+LIFECYCLE_POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
+SNAPSHOT_POLICIES = (ObjectKind.SLM_POLICY, ObjectKind.SM_POLICY)
 
 
 def format_object_kind(kind: str) -> str:
     """Format an object kind for display, such as "ILM policy" for `ilm_policy`."""
-    return kind.replace("_", " ").replace("ilm", "ILM").replace("ism", "ISM")
+    return " ".join(word.upper() if word in {"ilm", "ism", "slm", "sm"} else word for word in kind.split("_"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +109,8 @@ class ClusterObjects:
     `definitions`: the request body that creates each object.
     `aliases`: alias definitions by index or data stream. A definition is None if only the name is readable.
     `data_streams`: the backing indices of each data stream, with the write index last.
-    `ism_policies`: the policy of each index managed by Index State Management (ISM).
+    `ism_positions`: the position of each index that Index State Management (ISM) manages.
+    `stream_retentions`: the retention of each data stream with a lifecycle of its own. None is the cluster's default.
     `unreadable`: the items that could not be read, usually because of a missing permission.
     `read_errors`: the error for each of these items, unless a missing permission was the cause.
     `placements`: the settings that decide where each index can start. They are read only for a snapshot.
@@ -105,12 +119,17 @@ class ClusterObjects:
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
     aliases: Mapping[str, Mapping[str, Body | None]] = field(default_factory=dict)
     data_streams: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    ism_policies: Mapping[str, str] = field(default_factory=dict)
+    ism_positions: Mapping[str, IsmPosition] = field(default_factory=dict)
+    stream_retentions: Mapping[str, str | None] = field(default_factory=dict)
     indices: Mapping[str, IndexLinks] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()
     read_errors: Mapping[str, str] = field(default_factory=dict)
     is_ilm_stopped: bool = False
     placements: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+
+    @property
+    def ism(self) -> IsmState:
+        return IsmState(self.get_definitions(ObjectKind.ISM_POLICY), self.ism_positions)
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})
@@ -127,3 +146,12 @@ class ClusterObjects:
             for alias, definition in aliases.items():
                 members.setdefault(alias, {})[owner] = definition
         return members
+
+    def find_write_indices(self) -> dict[str, str]:
+        """Return the write index of each data stream and alias that has one."""
+        return {stream: members[-1] for stream, members in self.data_streams.items() if members} | {
+            alias: index
+            for alias, members in self.group_by_alias().items()
+            for index, definition in members.items()
+            if (definition or {}).get("is_write_index", len(members) == 1)
+        }

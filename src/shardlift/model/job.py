@@ -57,7 +57,7 @@ class Job:
     `request`: the full upgrade request. Each hop uses it with the corresponding entry of `images`.
     `task_ids`: the tasks of the hops that have started.
     `rebuilds`: the index rebuilds that have started or are about to start.
-    `results`: the finished rebuilds. Until the last one has finished, it may lack those without a warning.
+    `results`: the finished rebuilds. After a crash, it may lack the latest one until the job is resumed.
     `after`: the job in the same group that must succeed first.
     `group_id`: an ID shared by jobs that were stored together, or None for a job created with its first task.
     `aborting`: whether the job is cleaning up after an abort or an `error`. It then runs only until all indices accept

@@ -432,6 +432,7 @@ class Observation:
     `rollback_backups`: None unless the cluster runs several versions. `backups` may then need the newest one.
     `snapshots`: the snapshots that can be backups, newest first. Only those that `backups` needed have been read.
     `restores`: the snapshot that each index was restored from, as far as the engine still knows.
+    `deletions`: the Unix time of the latest deletion of each name. It is read only for the backups of rebuilt indices.
     `lost_mounts`: the mounted indices whose source snapshot was not found, each with that snapshot's name.
     `missing_privileges`: the account's missing snapshot, restore and rollback privileges, or None unless requested.
     `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
@@ -464,6 +465,7 @@ class Observation:
     lost_mounts: Mapping[str, str] = field(default_factory=dict)
     snapshots: tuple[ObservedSnapshot, ...] = ()
     restores: Mapping[str, Restore] = field(default_factory=dict)
+    deletions: Mapping[str, float] = field(default_factory=dict)
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 

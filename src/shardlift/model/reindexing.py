@@ -1,22 +1,24 @@
 """Data types for rebuilding indices on the current version when the next version cannot open them."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from shardlift.model.finding import Finding
+from shardlift.model.ism import IsmResumption
 
 WRITE_BLOCK = "index.blocks.write"
 FLOOD_BLOCK = "index.blocks.read_only_allow_delete"
 HITS_MAX = 1000
-TASKS_INDEX = ".tasks"  # where the engine stores the results of its tasks
 """The most documents that a rebuild asks for in one search. This is also the default of `_reindex`."""
+TASKS_INDEX = ".tasks"  # where the engine stores the results of its tasks
 BLOCK_RECORD = "index.routing.allocation.exclude.shardlift_write_block"
 """The setting of an original that records that its write block is Shardlift's. Its value is the name of the copy.
 
 Allocation filters are the only index settings with free names, and no node has this attribute. Unlike an alias, a
 setting also works for a backing index, and the request that removes the block can remove it too.
 """
+UNBLOCKING = {WRITE_BLOCK: None, BLOCK_RECORD: None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,14 @@ class FieldGroup:
     by_year: bool = False
     hits_max: int = HITS_MAX
     inner_hits_max: int = 100
+
+
+class WordProbe(NamedTuple):
+    """A search for any of a few words in a text field, whose terms no API returns."""
+
+    field: str
+    nested_path: str | None
+    words: tuple[str, ...]
 
 
 IndexedValues = Mapping[DocumentKey, Mapping[str, frozenset[str]]]
@@ -136,6 +146,20 @@ class RebuildResult:
 
 
 @dataclass(frozen=True, slots=True)
+class IsmHandover:
+    """What a copy needs in a cluster with ISM policies. It is stored in the copy's marker.
+
+    `exemptions`: the settings that only the copy has, so that no `ism_template` applies to it.
+    `resumption`: None if the original has no policy, or has completed it.
+    `deletion_ms`: the earliest time at which the policy deletes the original.
+    """
+
+    exemptions: Sequence[str]
+    resumption: IsmResumption | None = None
+    deletion_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class PolicyHandover:
     """What a copy needs after the swap to continue the lifecycle of its original. It is stored in the copy's marker.
 
@@ -156,6 +180,7 @@ class ReindexPlan:
     `not_in_snapshot`: the indices to rebuild that are not in any snapshot, or None if unknown.
     `repository`, `snapshot_blocker`: where the snapshot before the rebuilds goes, or else why it is impossible.
     `warnings`: what to do before the rebuild, such as extending a role.
+    `renamed`: the name of each index that is already rebuilt, by its original name.
     """
 
     rebuilds: tuple[Rebuild, ...]
@@ -164,3 +189,4 @@ class ReindexPlan:
     repository: str = ""
     snapshot_blocker: Finding | None = None
     warnings: tuple[Finding, ...] = ()
+    renamed: Mapping[str, str] = field(default_factory=dict)

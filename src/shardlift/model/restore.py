@@ -62,6 +62,7 @@ class RestoreSpec:
     `pattern`, `replacement`: the arguments of Java's `replaceAll`, or empty to keep the names.
     `feature_states`: None for the engine's default, which restores all of them with the global state.
     `ignored_settings`: the index settings that all of these indices lose.
+    `is_exempt_from_ism`: no `ism_template` applies to them. The target must have the plugin.
     """
 
     repository: str
@@ -73,6 +74,7 @@ class RestoreSpec:
     global_state: bool = False
     feature_states: tuple[str, ...] | None = None
     ignored_settings: tuple[str, ...] = ()
+    is_exempt_from_ism: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +97,28 @@ class MissingDependency:
 
 @dataclass(frozen=True, slots=True)
 class Suspension:
-    """A lifecycle policy suspended because it would delete a restored index. `resume` is the request to resume it."""
+    """A lifecycle policy that was suspended, because it could delete a restored index within a day.
+
+    `resume`: the requests that resume it.
+    `conditions`: those of the policy on which the deletion depends, and which Shardlift cannot evaluate.
+    `is_write_index`: the policy no longer rolls the index's alias or data stream over.
+    """
 
     index: str
     policy: str
     resume: str
+    conditions: tuple[str, ...] = ()
+    is_write_index: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class UnmanagedIndex:
+    """A restored index that cannot continue its ISM policy, and has none. For `is_write_index`, see `Suspension`."""
+
+    index: str
+    policy: str
+    reason: str
+    is_write_index: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +144,7 @@ class RestoreReport:
     suspended: tuple[Suspension, ...] = ()
     warnings: tuple[str, ...] = ()
     dropped_filters: tuple[DroppedFilter, ...] = ()
+    unmanaged: tuple[UnmanagedIndex, ...] = ()
 
     @property
     def commands(self) -> tuple[str, ...]:

@@ -1,8 +1,8 @@
 """Data types for rebuilding OpenSearch's system and plugin indices under their own names."""
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
 from shardlift.model.reindexing import IndexBody
 
@@ -11,12 +11,22 @@ DEFAULT_INIT = "plugins.security.allow_default_init_securityindex"
 
 @dataclass(frozen=True, slots=True)
 class IndexDocument:
-    """A document, whose source may contain secrets. Earlier releases saved every `version` as 1."""
+    """A document, whose source is JSON text and may contain secrets. Earlier releases saved every `version` as 1."""
 
     id: str
-    source: Mapping[str, Any] = field(repr=False)
+    source: str = field(repr=False, compare=False)
     routing: str | None = None
     version: int = field(default=1, compare=False)
+    content: object = field(init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        """Compare documents by their fields, with the text of each number."""
+        content = json.loads(self.source, parse_float=_keep_text, parse_int=_keep_text)
+        object.__setattr__(self, "content", content)
+
+
+def _keep_text(number: str) -> tuple[str]:
+    return (number,)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,10 +6,6 @@ from collections.abc import Mapping
 from shardlift.model.cluster_objects import Body
 from shardlift.planning.restore.patterns import PatternIndex, is_pattern_match
 
-OPEN_DISTRO_ISM_OFF = {"index.opendistro.index_state_management.auto_manage": False}
-# Before OpenSearch 3.4, the first of these has no effect without the second.
-ISM_OFF = {"index.plugins.index_state_management.auto_manage": False, **OPEN_DISTRO_ISM_OFF}
-
 
 class IsmTemplates:
     """The `ism_template` entries of all policies."""

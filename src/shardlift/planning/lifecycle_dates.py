@@ -5,8 +5,6 @@ index's step, and a shrunk index inherits it. `index.lifecycle.origination_date`
 `IndexLifecycleRunner`, `InitializePolicyContextStep`, `UpdateRolloverLifecycleDateStep`, `WaitForRolloverReadyStep`.
 """
 
-import re
-
 from shardlift.model.cluster_objects import (
     INDEXING_COMPLETE,
     ORIGINATION_DATE,
@@ -14,9 +12,8 @@ from shardlift.model.cluster_objects import (
     Body,
     IndexLinks,
 )
+from shardlift.model.lifecycle import parse_ms
 
-_AGE = re.compile(r"(\d{1,18})(d|h|m|s|ms|micros|nanos)?")
-_UNIT_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 _ACTIONS_UP_TO_ROLLOVER = frozenset({"set_priority", "unfollow", "rollover"})
 
 
@@ -67,9 +64,3 @@ def predict_deletion_ms(index: IndexLinks, policy: Body, rollover_ms: int | None
     if start_ms is None or "delete" not in phase.get("actions", {}):
         return None
     return start_ms + parse_ms(phase.get("min_age", ""))
-
-
-def parse_ms(value: str) -> int:
-    """Parse a number with an optional time unit into milliseconds. Return 0 if it is invalid."""
-    match = _AGE.fullmatch(value)
-    return int(match[1]) * _UNIT_MS.get(match[2] or "ms", 0) if match else 0

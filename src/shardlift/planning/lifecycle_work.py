@@ -31,6 +31,19 @@ def find_managed_indices(observation: Observation) -> frozenset[str]:
     return frozenset(index.name for index in observation.indices if is_ism or index.settings.get(ILM_POLICY))
 
 
+def may_ism_set(observation: Observation, index: str, action: str) -> bool:
+    """Return whether the index has an ISM policy with this action, or its policy is unknown."""
+    actions = observation.policies.ism_actions
+    return has_ism_index(observation) and (actions is None or action in actions.get(index, ()))
+
+
+def list_indices_with_ism_replicas(observation: Observation) -> frozenset[str]:
+    """Return the indices whose ISM policy is known to set their number of replicas."""
+    return frozenset(
+        name for name, actions in (observation.policies.ism_actions or {}).items() if "replica_count" in actions
+    )
+
+
 def find_pinned_indices(observation: Observation) -> dict[str, str]:
     """Return the indices that a policy has pinned to one node for a shrink, each with the setting that does so."""
     is_ism = has_ism_index(observation)

@@ -2,24 +2,26 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine, IndicesApi
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import EngineKind, IndexBody, Observation
 from shardlift.model.finding import FindingTag
-from shardlift.model.lifecycle import ISM_CONFIG_INDEX
+from shardlift.model.ism import IsmState
+from shardlift.planning.lifecycle_work import has_ism_index
 from shardlift.planning.reindex.copy_evidence import (
     FOLLOWED_INDEX,
     CopyObstacle,
     build_protected_index_obstacle,
     find_filter_obstacle,
-    find_search_pipeline_obstacle,
     find_visibility_obstacle,
 )
 from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
 from shardlift.planning.reindex.index_conversion import is_from_version_6
-from shardlift.planning.reindex.ism_takeover import IsmTakeoverCheck
+from shardlift.planning.reindex.ism_handover import IsmCheck
+from shardlift.planning.reindex.known_parts import find_definition_obstacle
 from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.requests import RebuildRequests
 
@@ -49,19 +51,19 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
     return obstacles
 
 
-async def fetch_ism_check(engine: Engine, observation: Observation) -> IsmTakeoverCheck:
-    """Read the ISM policies, if the cluster has ever had one."""
-    kind = observation.oldest_node.engine
-    if all(index.name != ISM_CONFIG_INDEX for index in observation.indices):
-        return IsmTakeoverCheck(kind, {})
-    if kind is not EngineKind.OPENSEARCH:
-        return IsmTakeoverCheck(kind, {}, "Shardlift cannot read the policies of Open Distro")
+async def fetch_ism_check(engine: Engine, observation: Observation, index: str = "") -> IsmCheck:
+    """Read the ISM policies, if the cluster has ever had one, and the position of this index or of all."""
+    check = partial(IsmCheck, observation.oldest_node.engine, now_ms=int(observation.at.timestamp() * 1000))
+    if not has_ism_index(observation):
+        return check(IsmState())
+    if observation.oldest_node.engine is not EngineKind.OPENSEARCH:
+        return check(IsmState(), unknown_reason="Shardlift cannot read the policies of Open Distro")
     try:
-        return IsmTakeoverCheck(kind, await engine.objects.fetch_ism_policies())
+        return check(await engine.ism.read(index))
     except EngineError as error:
         if error.is_retryable:
             raise
-        return IsmTakeoverCheck(kind, {}, f"the policies cannot be read: {error.message}")
+        return check(IsmState(), unknown_reason=f"the policies cannot be read: {error.message}")
 
 
 async def check_document_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
@@ -81,7 +83,7 @@ async def require_copyable(requests: RebuildRequests, old: IndexBody) -> None:
     """Raise RefusedError for an obstacle that the job's plan did not see, or that an earlier release accepted."""
     if is_from_version_6(old) and (finding := find_date_obstacle(old, None)) is not None:
         raise_if_obstructed(old.name, CopyObstacle(DATE_REASON, finding.evidence, finding.remedy))
-    raise_if_obstructed(old.name, find_search_pipeline_obstacle(old))
+    raise_if_obstructed(old.name, find_definition_obstacle(old))
     await require_readable(requests, old)
     if await requests.retry(lambda: requests.indices.list_followed_indices([old.name])):
         raise_if_obstructed(old.name, FOLLOWED_INDEX)

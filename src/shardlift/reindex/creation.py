@@ -18,6 +18,7 @@ from shardlift.planning.reindex.definitions import build_replacement_index, keep
 from shardlift.planning.reindex.differences import find_setting_corrections
 from shardlift.planning.reindex.disk_space import CopyPlacement
 from shardlift.planning.reindex.index_conversion import convert_definition
+from shardlift.planning.reindex.ism_handover import IsmCheck
 from shardlift.planning.reindex.marker import RebuildOwner, add_rebuild_marker, get_rebuild_marker, is_replacement_for
 from shardlift.planning.reindex.obstacles import build_plugin_index_obstacle
 from shardlift.planning.reindex.plan import find_lifecycle_obstacle
@@ -40,12 +41,18 @@ async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: R
     """
     await requests.changes.settle(format_swap_subject(name))  # the swap of an undone copy must not meet this one
     observation = await _observe_with_room(requests, rebuild.index)
-    await _require_harmless_name(requests, rebuild.index, name, observation)
+    ism = await _check_plugins(requests, rebuild, name, observation)
     old, objects = await _leave_series(requests, rebuild, observation)
     oldest = observation.oldest_node
     definition = convert_definition(build_replacement_index(old, name), oldest.engine, oldest.version)
-    definition = keep_shard_routing(definition, objects.indices.get(old.name, IndexLinks()))
+    links = objects.indices.get(old.name, IndexLinks())
+    definition = keep_shard_routing(definition, links)
     marker = replace(get_rebuild_marker(definition).assign(owner), policy=asdict(plan_policy_handover(old, objects)))
+    if (handover := ism.plan_handover(old, is_rolled_over=links.rolled_over_ms is not None)) is not None:
+        definition = replace(
+            definition, settings={**definition.settings, **dict.fromkeys(handover.exemptions, "false")}
+        )
+        marker = replace(marker, ism=asdict(handover))
     definition = replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
     # The engine creates `.tasks` when its first reindex task ends. Elasticsearch 7 applies templates to it, so the
     # aliases of a catch-all template would return task results to applications.
@@ -83,13 +90,15 @@ def _find_disk_obstacle(observation: Observation, index: str) -> CopyObstacle | 
     return CopyPlacement(observation).find_obstacle(index)
 
 
-async def _require_harmless_name(requests: RebuildRequests, old: str, new: str, observation: Observation) -> None:
+async def _check_plugins(requests: RebuildRequests, rebuild: Rebuild, new: str, observation: Observation) -> IsmCheck:
     """Raise RefusedError if a plugin would treat the copy differently. The job's plan can be hours old."""
     engine = observation.oldest_node.engine
-    if engine is EngineKind.OPENSEARCH and is_plugin_index_name(old):
-        raise_if_obstructed(old, build_plugin_index_obstacle(engine))
-    ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation))
-    raise_if_obstructed(old, ism.find_obstacle(await requests.fetch_index(old), new))
+    if engine is EngineKind.OPENSEARCH and is_plugin_index_name(rebuild.index):
+        raise_if_obstructed(rebuild.index, build_plugin_index_obstacle(engine))
+    ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation, rebuild.index))
+    old = await requests.fetch_index(rebuild.index)
+    raise_if_obstructed(old.name, ism.find_obstacle(old, new, rolls_over=rebuild.rollover is not None))
+    return ism
 
 
 async def _leave_series(

@@ -3,24 +3,29 @@
 ILM starts on an index as soon as it has a policy, and enters every phase that is due. So the policy comes with an
 origination date in the future, at which no phase is due. The index is then moved to the original's phase, and only then
 gets the real date. A crash in between delays the deletion of the index, and never brings it forward.
+
+ISM needs one request to attach a policy, and another to choose its state. If it has started in the wrong state because
+of a crash in between, both are repeated.
 """
 
 from contextlib import suppress
 from http import HTTPStatus
 
 from shardlift.errors import EngineError
-from shardlift.messages.quoting import request
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import join_remedies
 from shardlift.model import IndexBody
 from shardlift.model.changes import ClusterChange
-from shardlift.model.cluster_objects import ILM_POLICY, INDEXING_COMPLETE, ORIGINATION_DATE, PolicyStep
+from shardlift.model.cluster_objects import FUTURE_DATE, ILM_POLICY, INDEXING_COMPLETE, ORIGINATION_DATE, PolicyStep
+from shardlift.model.ism import ROLLOVER_SKIP
 from shardlift.model.lifecycle import is_named_after
 from shardlift.model.reindexing import PolicyHandover
+from shardlift.planning.ism_resumption import format_resume_requests
 from shardlift.planning.reindex.marker import get_rebuild_marker
 from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.reindex.requests import RebuildRequests, iter_poll_intervals
 from shardlift.timing.deadlines import Deadline
 
-_FUTURE_MS = "253402214400000"  # the last day of the year 9999
 _START_TIMEOUT_S = 30.0
 
 
@@ -42,6 +47,7 @@ class RebuildHandover:
             if error.is_retryable:
                 raise
             warning = "" if error.status == HTTPStatus.NOT_FOUND else await _attach_without_date(requests, new, error)
+        warning = await _resume_ism_policy(requests, new) or warning
         try:
             await requests.remove_marker(name)
         except EngineError as error:
@@ -55,7 +61,7 @@ class RebuildHandover:
         obstacle = ""
         has_date = new.settings.get(ORIGINATION_DATE) == handover.settings.get(ORIGINATION_DATE)
         if handover.phase is not None and handover.action is not None and not has_date:
-            waiting = {ILM_POLICY: handover.settings[ILM_POLICY], ORIGINATION_DATE: _FUTURE_MS}
+            waiting = {ILM_POLICY: handover.settings[ILM_POLICY], ORIGINATION_DATE: FUTURE_DATE}
             await requests.put_settings(new.name, waiting)
             obstacle = await self._move_to_phase(requests, new.name, handover.phase, handover.action)
         if handover.settings:
@@ -104,13 +110,42 @@ class RebuildHandover:
         return None
 
 
+async def _resume_ism_policy(requests: RebuildRequests, new: IndexBody) -> str:
+    """Return a warning if ISM has refused, or else an empty string. A copy without a policy stays exempt."""
+    handover, name, ism = get_rebuild_marker(new).ism_handover, new.name, requests.engine.ism
+    if handover is None or (resumption := handover.resumption) is None:
+        return ""
+
+    async def resume() -> None:
+        if not resumption.is_reached((await ism.read(name)).positions.get(name)):
+            change = ClusterChange.of_index(name, f"attach the ISM policy {quote_name(resumption.policy)}")
+            await requests.changes.send(change, lambda: ism.resume([name], resumption))
+
+    skip = {ROLLOVER_SKIP: "true"} if resumption.skips_rollover else {}
+    try:
+        if skip:
+            await requests.put_settings(name, skip)
+        await requests.retry(resume)
+        if handover.exemptions:  # an index that the policy creates by a shrink would inherit them
+            await requests.put_settings(name, dict.fromkeys(handover.exemptions))
+    except EngineError as error:
+        if error.is_retryable:
+            raise
+        if error.status != HTTPStatus.NOT_FOUND or await requests.find_index(name):
+            steps = [request("PUT {}/_settings", name, body=skip)] * bool(skip)
+            return f"{name} may have no ISM policy, because {error.message}. To correct that, send " + join_remedies(
+                ", then ", [*steps, format_resume_requests(name, resumption)]
+            )
+    return ""
+
+
 async def _correct_inherited_date(requests: RebuildRequests, name: str, date_ms: str) -> None:
     """Give the real date to an index that ILM has made out of this one since the move, such as by a shrink."""
     if not is_replacing_index(await requests.retry(lambda: requests.indices.fetch_policy_step(name))):
         return
     objects = await requests.retry(requests.engine.objects.read_metadata)
     for other, links in objects.indices.items():
-        if is_named_after(other, name) and links.settings.get(ORIGINATION_DATE) == _FUTURE_MS:
+        if is_named_after(other, name) and links.settings.get(ORIGINATION_DATE) == FUTURE_DATE:
             await requests.put_settings(other, {ORIGINATION_DATE: date_ms})
 
 

@@ -77,7 +77,6 @@ async def _rebuild_all(
                 result = replace(await rebuilder.rebuild_index(rebuild), created_at_s=rebuild.created_at_s)
                 if rebuild.index not in results or result.warning:
                     results[rebuild.index] = result
-                if result.warning:
                     await ctx.journal.record_job_results(job.id, results.values())
             except StoreError:
                 raise  # The index is not the cause. The job resumes as soon as the database accepts writes.
@@ -89,7 +88,6 @@ async def _rebuild_all(
                     break
             if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
                 await clean_up_hosts_after_rebuild(ctx, engine)
-        await ctx.journal.record_job_results(job.id, results.values())
         if failures:
             raise _summarize_failures(failures, [results[entry.index] for entry in rebuilds if entry.index in results])
         with report_completed(["all indices were rebuilt"]):
@@ -124,13 +122,17 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
         return
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         index_rebuilder = _create_rebuilder(ctx, engine, _ignore_progress)
+        results = {result.index: result for result in current.results}
         for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
             rebuilder = (
                 await create_system_index_rebuilder(ctx, engine, _ignore_progress)
                 if rebuild.in_place
                 else index_rebuilder
             )
-            await rebuilder.cancel_rebuild(rebuild)
+            result = await rebuilder.cancel_rebuild(rebuild)
+            if result is not None and rebuild.index not in results:
+                results[rebuild.index] = replace(result, created_at_s=rebuild.created_at_s)
+                await ctx.journal.record_job_results(job.id, results.values())
         await _remove_leftover_shield(ctx, engine)
         if any(entry.in_place for entry in current.rebuilds):
             await clean_up_hosts_after_rebuild(ctx, engine)

@@ -42,6 +42,7 @@ from shardlift.model import (
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
+from shardlift.model.rebuilt_names import map_original_names
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import build_upgrade_intent
 from shardlift.model.stages import Stage
@@ -59,7 +60,7 @@ from shardlift.reindex.copy_checks import fetch_ism_check, find_copy_obstacles
 from shardlift.reindex.first_snapshot import take_rebuild_snapshot
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
 from shardlift.reindex.precondition import PolicyAtWorkError
-from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
+from shardlift.reindex.system_indices.checks import SystemIndexChecker
 from shardlift.store.database import StoreError
 
 _RECHECK_DELAY_S = 300.0  # each check contacts all hosts
@@ -118,23 +119,29 @@ async def find_old_indices(
             plan = await checker.exclude_unready_indices(plan, bodies, snapshot_first=snapshot_first)
         else:
             plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured, objects=objects)
-        if plan.rebuilds and await can_read_protected_indices(engine, observation):
-            plan = await checker.exclude_protected_indices(plan)
-        plan = await _exclude_ism_takeovers(plan, engine, observation, bodies)
+        plan = await checker.exclude_protected_indices(plan, observation)
+        plan = await _check_ism_policies(plan, engine, observation, bodies)
         copied = [bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.is_renaming and rebuild.index in bodies]
         plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
-        return replace(plan, warnings=(*plan.warnings, *check_role_coverage(plan.rebuilds, roles, oldest.version)))
+        warnings = (*plan.warnings, *check_role_coverage(plan.rebuilds, roles, oldest.version))
+        return replace(plan, warnings=warnings, renamed=map_original_names(index.name for index in observation.indices))
 
 
-async def _exclude_ism_takeovers(
+async def _check_ism_policies(
     plan: ReindexPlan, engine: Engine, observation: Observation, bodies: Mapping[str, IndexBody]
 ) -> ReindexPlan:
-    names = {rebuild.index: rebuild.new for rebuild in plan.rebuilds if rebuild.new and rebuild.index in bodies}
-    if not names:
+    if not plan.rebuilds:
         return plan
     ism = await fetch_ism_check(engine, observation)
-    obstacles = {old: obstacle for old, new in names.items() if (obstacle := ism.find_obstacle(bodies[old], new))}
-    return exclude_blocked_rebuilds(plan, obstacles)
+    obstacles = {
+        rebuild.index: obstacle
+        for rebuild in plan.rebuilds
+        if rebuild.new and rebuild.index in bodies
+        if (obstacle := ism.find_obstacle(bodies[rebuild.index], rebuild.new, rolls_over=bool(rebuild.rollover)))
+    }
+    plan = exclude_blocked_rebuilds(plan, obstacles)
+    delays = ism.warn_about_restarted_ages(rebuild.index for rebuild in plan.rebuilds)
+    return replace(plan, warnings=(*plan.warnings, *delays))
 
 
 async def find_indices_without_backup(
@@ -285,11 +292,11 @@ async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: Reinde
 
 
 def _wait_for_policy_first(ctx: JobContext, job: Job, blocked: Wait, detail: str) -> Wait:
-    """Return an ordinary wait while ILM works on old indices, and `blocked` once that has taken too long."""
+    """Return an ordinary wait while a policy works on old indices, and `blocked` once that has taken too long."""
     since, duration = ctx.measure_wait(job, _POLICY_WAIT_START)
     if duration >= _POLICY_WAIT_MAX:
         return replace(blocked, evidence={**blocked.evidence, _POLICY_WAIT_START: since})
-    reason = f"ILM to finish its work on an index that must be rebuilt: {detail}"
+    reason = f"a lifecycle policy to finish its work on an index that must be rebuilt: {detail}"
     return Wait(WaitKind.OTHER, reason, {_POLICY_WAIT_START: since}, ctx.get_time_from_now(RETRY_DELAY_S))
 
 

@@ -12,8 +12,11 @@ from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import IndexBody
 from shardlift.model.cluster_objects import ILM_POLICY
-from shardlift.planning.reindex.copy_evidence import UNFILTERED_ACCOUNT, find_search_pipeline_obstacle
+from shardlift.planning.reindex.copy_evidence import UNFILTERED_ACCOUNT
 from shardlift.planning.reindex.definitions import has_same_mappings_and_policy
+from shardlift.planning.reindex.ism_handover import find_ism_change
+from shardlift.planning.reindex.known_parts import find_definition_obstacle
+from shardlift.planning.reindex.marker import get_rebuild_marker
 from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
 
@@ -37,7 +40,7 @@ class OutdatedCopyError(UnusableCopyError):
 
 
 class PolicyAtWorkError(UnusableCopyError):
-    """ILM is working on the original, as during a shrink. That ends by itself."""
+    """A policy is working on the original, as during a shrink. That ends by itself."""
 
 
 class DamagedCopyError(UnusableCopyError):
@@ -86,7 +89,7 @@ async def _require_unchanged(
     current = await _fetch_same_index(requests, original)
     if not has_same_mappings_and_policy(original, current):
         raise OutdatedCopyError(f"changed the mapping or the lifecycle policy of {name}")
-    if obstacle := find_search_pipeline_obstacle(current):
+    if obstacle := find_definition_obstacle(current):
         raise UnusableCopyError(f"{name} was not deleted, because {obstacle.reason}", remedy=obstacle.remedy)
     if not current.is_write_blocked:
         raise OutdatedCopyError(f"removed the write block on {name}")
@@ -116,7 +119,15 @@ class IndexCopy:
                     original.name, f"{shortage}, because the account cannot read them all", UNFILTERED_ACCOUNT
                 )
             raise DamagedCopyError(original.name, shortage, "check the logs of the data nodes, then try again")
+        await self._require_same_policy(original)
         await self._require_same_index()
+
+    async def _require_same_policy(self, original: IndexBody) -> None:
+        handover = get_rebuild_marker(self.index).ism_handover
+        if handover and (
+            change := find_ism_change(original.name, handover, await self.requests.engine.ism.read(original.name))
+        ):
+            raise PolicyAtWorkError(f"{change}, so its copy was not used", remedy="try again")
 
     async def _require_same_index(self) -> None:
         current = await self.requests.indices.fetch_index(self.index.name)

@@ -5,7 +5,7 @@ All state is in the cluster, so any process can continue after a crash:
 1. Check that the account can read all of the old index, and can remove a write block.
 2. Create the new index (`reindex.creation`). Its marker records which old index it replaces.
 3. Block writes to the old index, record its sequence numbers in the marker, and have the engine copy the documents.
-4. Check the account again, and compare the indexed values of a sample (`reindex.value_checks`).
+4. Check the account again, and compare documents (`reindex.source_checks`) and indexed values (`reindex.value_checks`).
 5. Check both indices (`reindex.precondition`). Delete the old one and give its name to the new one, in a single request
    (`reindex.swap`).
 6. Attach the lifecycle policy, and remove the marker (`reindex.handover`).
@@ -26,7 +26,7 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import IndexBody, Rebuild
-from shardlift.model.reindexing import BLOCK_RECORD, RebuildResult
+from shardlift.model.reindexing import BLOCK_RECORD, UNBLOCKING, RebuildResult
 from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
 from shardlift.planning.reindex.definitions import build_deferred_settings, compute_definition_digest
 from shardlift.planning.reindex.marker import (
@@ -49,9 +49,10 @@ from shardlift.reindex.precondition import (
     require_deletable,
 )
 from shardlift.reindex.requests import RebuildRequests
+from shardlift.reindex.source_checks import require_same_sources
 from shardlift.reindex.swap import IndexSwap, UnfinishedSwapError, is_snapshot_refusal
 from shardlift.reindex.template_shield import remove_shield
-from shardlift.reindex.undo import UNBLOCKING, DamagedOriginalError, LeftoverCopyError, RebuildUndo
+from shardlift.reindex.undo import DamagedOriginalError, LeftoverCopyError, RebuildUndo
 from shardlift.reindex.value_checks import require_same_values
 
 _CREATIONS_MAX = 3
@@ -100,16 +101,19 @@ class IndexRebuilder:
                 raise UnfinishedSwapError(undo.old, undo.new, error) from error
             raise
 
-    async def cancel_rebuild(self, rebuild: Rebuild) -> None:
-        """End an unfinished rebuild: complete it if its swap has begun, and otherwise undo it. Raises if that fails."""
+    async def cancel_rebuild(self, rebuild: Rebuild) -> RebuildResult | None:
+        """End an unfinished rebuild: complete it if its swap has begun, and otherwise undo it. Raises if that fails.
+
+        Returns a result if the index has its new name, even if it was finished earlier.
+        """
         if rebuild.new is None:
-            return
+            return None
         undo = self._create_undo(rebuild.index, rebuild.new)
         requests = undo.requests
         await undo.settle()
         new = await requests.find_index(rebuild.new)
         if new is not None and get_rebuild_marker(new).is_foreign(self._owner):
-            return
+            return None
         old = await requests.find_index(rebuild.index)
         if old and new and get_rebuild_marker(new).swapping and is_replacement_for(new, old):
             await _complete_swap(requests, old, new)
@@ -118,7 +122,14 @@ class IndexRebuilder:
         if error is not None and not is_final:
             raise error
         with suppress(UnusableCopyError):  # both indices stay, and the next rebuild reports why
-            await self._finish_swapped_index(undo, waits=False)
+            warning = await self._finish_swapped_index(undo, waits=False)
+            if (
+                new is not None
+                and (current := await requests.find_index(rebuild.new))
+                and (current.aliases or current.data_stream)
+            ):
+                return None if await requests.find_index(rebuild.index) else RebuildResult(undo.old, undo.new, warning)
+        return None
 
     def _create_undo(self, old: str, new: str) -> RebuildUndo:
         return RebuildUndo(RebuildRequests(self._changes, (old, new)), self.copier, self._owner, old, new)
@@ -181,7 +192,8 @@ class IndexRebuilder:
         max_seq_nos = get_rebuild_marker(new).max_seq_nos
         # The sample would only report the symptoms of an incomplete copy.
         await requests.retry(lambda: require_deletable(requests, old, max_seq_nos, IndexCopy(requests, new)))
-        await require_same_values(requests, old, new.name)
+        await require_same_sources(requests, old, new.name, rebuild.size_bytes)
+        await require_same_values(requests, old, new.name, rebuild.size_bytes)
         return new
 
     async def _finish_swapped_index(self, undo: RebuildUndo, *, waits: bool) -> str:

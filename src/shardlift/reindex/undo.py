@@ -13,11 +13,12 @@ from http import HTTPStatus
 
 from shardlift.errors import EngineError
 from shardlift.messages.remedy import advise
-from shardlift.model import WRITE_BLOCK, IndexBody
+from shardlift.model import IndexBody
 from shardlift.model.changes import ClusterChange, IndexResult, format_index_subject
 from shardlift.model.cluster_objects import ILM_POLICY
-from shardlift.model.reindexing import BLOCK_RECORD
+from shardlift.model.reindexing import BLOCK_RECORD, UNBLOCKING
 from shardlift.planning.advice.remedy_requests import format_index_deletion
+from shardlift.planning.lifecycle_work import ISM_PIN
 from shardlift.planning.reindex.marker import (
     RebuildOwner,
     get_rebuild_marker,
@@ -30,8 +31,6 @@ from shardlift.planning.reindex.marker import (
 from shardlift.planning.reindex.policies import is_replacing_index, may_have_removed_original
 from shardlift.reindex.copier import DocumentCopier
 from shardlift.reindex.requests import RebuildRequests
-
-UNBLOCKING = {WRITE_BLOCK: None, BLOCK_RECORD: None}
 
 
 class LeftoverCopyError(EngineError):
@@ -160,7 +159,7 @@ class RebuildUndo:
         objects = await requests.retry(requests.engine.objects.read_metadata)
         now_ms = int(requests.clock.now().timestamp() * 1000)
         is_in_use = new.data_stream or objects.aliases.get(self.new, {}).keys() - list_guard_aliases(self.new)
-        if not is_in_use and may_have_removed_original(self.old, get_rebuild_marker(new).handover, objects, now_ms):
+        if not is_in_use and may_have_removed_original(self.old, get_rebuild_marker(new), objects, now_ms):
             delete = partial(requests.indices.delete_standalone, self.new)
             await requests.retry(lambda: requests.changes.send(self._deletion, delete), resends=False)
             self.has_deleted_orphan = True
@@ -204,11 +203,21 @@ class RebuildUndo:
             await self._allow_writes(old)
 
     async def _allow_writes(self, old: IndexBody) -> None:
-        """Remove the write block and its record. The block stays if ILM has come to rely on it."""
+        """Remove the write block and its record. The block stays if a policy has come to rely on it."""
         requests = self.requests
         has_policy = ILM_POLICY in old.settings
         step = await requests.retry(lambda: requests.indices.fetch_policy_step(old.name)) if has_policy else None
-        await requests.put_settings(old.name, {BLOCK_RECORD: None} if is_replacing_index(step) else UNBLOCKING)
+        is_needed = is_replacing_index(step) or await self._is_shrinking(old)
+        await requests.put_settings(old.name, {BLOCK_RECORD: None} if is_needed else UNBLOCKING)
+
+    async def _is_shrinking(self, old: IndexBody) -> bool:
+        """Return whether ISM has pinned the index for a shrink."""
+        if ISM_PIN not in old.settings:
+            return False
+        with suppress(EngineError):  # without ISM, the filter is an operator's
+            position = (await self.requests.engine.ism.read(old.name)).positions.get(old.name)
+            return position is not None and position.action == "shrink" and not position.has_failed
+        return False
 
 
 def _has_unrecorded_block(new: IndexBody) -> bool:

@@ -2,6 +2,7 @@
 
 They handle lifecycle policies, templates, pipelines, scripts and aliases. Each step first checks what already exists in
 the target cluster. An interrupted restore can therefore be finished by a second restore that selects no indices (`-*`).
+Only the indices in `store.unfinished_restores` have their policies changed.
 
 If a step fails, the restore still succeeds, and the failure is reported with its remedy.
 """
@@ -13,19 +14,24 @@ from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, FencedError
-from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, Version
-from shardlift.model.cluster_objects import ILM_POLICY, ClusterObjects, ObjectKind, format_object_kind
+from shardlift.model.cluster_objects import (
+    ILM_POLICY,
+    ISM_OBJECTS,
+    LIFECYCLE_POLICIES,
+    SM_OBJECTS,
+    ClusterObjects,
+    ObjectKind,
+)
 from shardlift.model.restore import (
     NO_INDICES,
     MissingDependency,
     ObjectName,
     RestoreReport,
     SnapshotContents,
-    Suspension,
 )
-from shardlift.planning.ism_templates import ISM_OFF
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
 from shardlift.planning.restore.dependencies import (
@@ -36,16 +42,14 @@ from shardlift.planning.restore.dependencies import (
     list_streams_without_template,
     sort_by_creation_order,
 )
-from shardlift.planning.restore.lifecycle import (
-    PolicyAssignment,
-    find_policy_assignments,
-    list_indices_without_step,
-)
+from shardlift.planning.restore.ism import IsmRestoreCheck
+from shardlift.planning.restore.lifecycle import DueIndex, list_indices_without_step
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
+from shardlift.restores.policies import PolicyKeeper
 from shardlift.store.leases import Lease
+from shardlift.store.unfinished_restores import UnfinishedRestores
 
-_POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
 _ILM_STEPS = "ILM steps of the restored indices"
 _FIRST_TYPELESS = Version(7, 0, 0)
 
@@ -63,6 +67,7 @@ class RestoreFinisher:
 
     engine: Engine
     lease: Lease
+    unfinished: UnfinishedRestores
     target: Cluster
     snapshot: str
     saved_objects: ClusterObjects | None
@@ -70,7 +75,10 @@ class RestoreFinisher:
     may_be_foreign: bool = False
     _created: list[ObjectName] = field(default_factory=list)
     _missing: list[MissingDependency] = field(default_factory=list)
-    _suspended: list[Suspension] = field(default_factory=list)
+    _warnings: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self._policies = PolicyKeeper(self.engine, self.lease, self._format_remedy)
 
     async def run(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
@@ -88,36 +96,40 @@ class RestoreFinisher:
                 f"cannot check templates, pipelines, policies and aliases: {error.message}",
                 advise("run `{}`", self._format_resume_command()),
             )
-            return RestoreReport(
-                created=tuple(self._created), missing=(*self._missing, unchecked), suspended=tuple(self._suspended)
-            )
+            self._missing.append(unchecked)
+            return self._build_report()
+
+    def _build_report(self) -> RestoreReport:
+        return RestoreReport(
+            created=tuple(self._created),
+            missing=(*self._policies.missing, *self._missing),
+            suspended=tuple(self._policies.suspended),
+            unmanaged=tuple(self._policies.unmanaged),
+            warnings=tuple(self._warnings),
+        )
 
     async def _complete(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
     ) -> RestoreReport:
         saved = self.saved_objects or ClusterObjects()
         current = await self.engine.objects.read(self.oldest_node.engine)
-        restored, fresh = (
-            await self._find_existing_indices(contents, current)
-            if everything and not plan.names
-            else _get_restored_names(plan, current)
-        )
-        current = await self._add_policy_steps(list_indices_without_step(fresh.values(), saved, current), current)
-        assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
-        unsafe = {
-            (entry.kind, entry.policy): error
-            for entry in assignments
-            if entry.deletes and (error := await self._suspend_policy(entry))
-        }
+        now_ms = int(now.timestamp() * 1000)
+        recorded = await self.unfinished.load()
+        if everything and not plan.names:
+            restored = _find_existing_indices(contents, current)
+        else:
+            restored = _get_restored_names(plan, current)
+            recorded = {new: recorded[new] for new in restored.values() if new in recorded}
+        fresh = {new: old for new, old in recorded.items() if new in current.indices}
+        current = await self._add_policy_steps(list_indices_without_step(fresh, saved, current), current)
+        due = await self._policies.find_due_indices(list(current.indices), saved, current, now_ms)
+        await self._policies.suspend_deletions([entry for entry in due if entry.index in fresh])
+        await self._policies.lift_rebuild_blocks(list(fresh), current)
         needed = find_missing_dependencies(restored, saved, current)
         absent = list_missing_objects(saved, current)
         known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
         for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
-            await self._create_object(key, saved, current, suspension_error=unsafe.get(key))
-        failed = {(obj.kind, obj.name) for obj in self._missing}
-        for assignment in assignments:
-            if not (assignment.attached or assignment.deletes or (assignment.kind, assignment.policy) in failed):
-                await self._attach_policy(assignment)
+            await self._create_object(key, saved, current, [entry for entry in due if entry.index not in fresh])
         self._missing += [
             remedies.report_unknown_object(dependency)
             for dependency in needed
@@ -131,28 +143,33 @@ class RestoreFinisher:
             for index, stream in plan.detached.items()
         ]
         await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
-        return RestoreReport(
-            created=tuple(self._created),
-            missing=tuple(self._missing),
-            not_needed=tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted})),
-            suspended=tuple(self._suspended),
-            warnings=tuple(self._collect_warnings(plan, saved, current)),
-        )
+        self._warnings += self._collect_warnings(plan, saved, current)
+        postponed = await self._continue_policies(fresh, current, now_ms)
+        await self.unfinished.remove(recorded.keys() - postponed)
+        not_needed = tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
+        return replace(self._build_report(), not_needed=not_needed)
 
-    async def _find_existing_indices(self, contents: SnapshotContents, current: ClusterObjects) -> tuple[Names, Names]:
-        """Return the snapshot's indices and data streams that already exist in the target cluster.
+    async def _continue_policies(self, fresh: Names, current: ClusterObjects, now_ms: int) -> set[str]:
+        """Let the indices continue in their policies. Return those that a later run must deal with again.
 
-        This is used instead of `_get_restored_names` when a restore selects no indices, and returns the same structure.
+        `fresh` maps their new names to their old ones. Their aliases decide which of them are write indices.
         """
-        existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
-        backing = {index for members in current.data_streams.values() for index in members}
-        user_indices = {
-            name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)
-        }
-        progress = await self.engine.restores.fetch_progress()
-        return user_indices, {
-            index.index: index.index for index in progress.restored if index.snapshot == self.snapshot
-        }
+        keeper = self._policies
+        suspended = {entry.index for entry in keeper.suspended}
+        is_unknown = {ISM_OBJECTS, _ILM_STEPS}.intersection(current.unreadable)
+        if fresh and self._created:
+            current = await self.engine.objects.read(self.oldest_node.engine)
+        if is_unknown or ISM_OBJECTS in current.unreadable:
+            return fresh.keys() - suspended
+        names = [name for name in fresh if name in current.indices]
+        await keeper.end_awaited_rollovers(names, current)
+        check = IsmRestoreCheck(self.saved_objects, current, now_ms)
+        decisions = list(filter(None, (check.decide(fresh[name], name) for name in names)))
+        absent = {entry.name for entry in self._missing if entry.kind in LIFECYCLE_POLICIES}
+        waiting = {entry.index for entry in decisions if entry.policy in absent}
+        waiting |= {name for name in names if current.indices[name].settings.get(ILM_POLICY) in absent} - suspended
+        await keeper.apply_ism_decisions([entry for entry in decisions if entry.index not in waiting])
+        return waiting | {entry.name for entry in keeper.missing}
 
     async def _add_policy_steps(self, names: Sequence[str], current: ClusterObjects) -> ClusterObjects:
         """Add the ILM steps of these indices. A step has the date that a shrunk index inherits from its source."""
@@ -166,52 +183,37 @@ class RestoreFinisher:
         explained = {name: replace(current.indices[name], policy_step=steps[name]) for name in names if name in steps}
         return replace(current, indices={**current.indices, **explained})
 
-    async def _suspend_policy(self, assignment: PolicyAssignment) -> EngineError | None:
-        """Detach a lifecycle policy so that it cannot delete the restored index. Returns the error, if any."""
-
-        async def detach_policy() -> None:
-            if assignment.kind is ObjectKind.ILM_POLICY:
-                await self.engine.indices.put_settings(assignment.index, {ILM_POLICY: None})
-            elif assignment.attached:
-                await self.engine.indices.put_settings(assignment.index, ISM_OFF)
-                await self.engine.objects.set_ism_policy(assignment.index, None)
-
-        if error := await self._try_change(detach_policy()):
-            reason = (
-                f"the {format_object_kind(assignment.kind)} {quote_name(assignment.policy)} is about to delete it: "
-                f"{error.message}"
-            )
-            self._missing.insert(
-                0,
-                MissingDependency(
-                    "lifecycle_suspension",
-                    assignment.index,
-                    reason,
-                    "immediately send " + assignment.format_suspend_request(),
-                ),
-            )
-            return error
-        self._suspended.append(Suspension(assignment.index, assignment.policy, assignment.format_resume_request()))
-        return None
-
     async def _create_object(
-        self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, suspension_error: EngineError | None
+        self, key: Key, saved: ClusterObjects, current: ClusterObjects, others_due: Sequence[DueIndex]
     ) -> None:
+        """Create an object, unless it is a policy that could do harm. `others_due` have not been restored."""
         kind, name = key
-        if kind in _POLICIES and (suspension_error or current.unreadable):
-            self._missing.append(
-                MissingDependency(kind, name, *self._explain_skipped_policy(current, suspension_error))
-            )
+        if kind in LIFECYCLE_POLICIES and (problem := self._find_policy_problem(name, current, others_due)):
+            self._missing.append(MissingDependency(kind, name, *problem))
+            return
+        if kind is ObjectKind.SLM_POLICY and self.may_be_foreign:  # it cannot be disabled
+            self._warnings.append(remedies.warn_about_skipped_schedule(name, saved.get_definitions(kind)[name]))
             return
         typeless = self.oldest_node.engine is EngineKind.OPENSEARCH or self.oldest_node.version >= _FIRST_TYPELESS
         body = build_creation_body(kind, saved.get_definitions(kind)[name], typeless=typeless)
+        is_disabled = kind is ObjectKind.SM_POLICY and self.may_be_foreign and body["enabled"]
+        body = {**body, "enabled": False} if is_disabled else body
         if error := await self._try_change(self.engine.objects.create(kind, name, body)):
             self._missing.append(MissingDependency(kind, name, error.message, self._format_remedy(error.status)))
-        else:
-            self._created.append(ObjectName(kind, name))
+            return
+        self._created.append(ObjectName(kind, name))
+        if is_disabled:
+            self._warnings.append(remedies.warn_about_disabled_schedule(name))
 
-    def _explain_skipped_policy(self, current: ClusterObjects, suspension_error: EngineError | None) -> tuple[str, str]:
+    def _find_policy_problem(
+        self, name: str, current: ClusterObjects, others_due: Sequence[DueIndex]
+    ) -> tuple[str, str] | None:
         """Return why it is unsafe to create a lifecycle policy, and the remedy."""
+        if others := [entry.index for entry in others_due if entry.policy == name]:
+            return remedies.explain_endangered_indices(others, self._format_resume_command())
+        suspension_error = self._policies.unsafe_policies.get(name)
+        if not (suspension_error or {*current.unreadable} - {SM_OBJECTS}):
+            return None
         if suspension_error and suspension_error.status != HTTPStatus.FORBIDDEN:
             reason = f"it would delete a restored index, and could not be suspended: {suspension_error.message}"
             return reason, self._format_remedy(suspension_error.status)
@@ -221,12 +223,6 @@ class RestoreFinisher:
         # A policy runs with the permissions of its author, and these are probably too few.
         reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
         return reason, self._format_remedy(HTTPStatus.FORBIDDEN)
-
-    async def _attach_policy(self, assignment: PolicyAssignment) -> None:
-        if error := await self._try_change(self.engine.objects.set_ism_policy(assignment.index, assignment.policy)):
-            self._missing.append(
-                MissingDependency("ism_assignment", assignment.index, error.message, assignment.format_resume_request())
-            )
 
     async def _add_aliases(self, owners: list[str], saved: ClusterObjects, current: ClusterObjects) -> None:
         for change in plan_aliases(owners, saved, current):
@@ -252,11 +248,11 @@ class RestoreFinisher:
         if self.may_be_foreign and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
             warnings.append(files)
         # Aliases report their own problems.
-        if skipped := [entry for entry in saved.unreadable if "ISM" in entry]:
+        if skipped := [entry for entry in saved.unreadable if entry in {ISM_OBJECTS, SM_OBJECTS}]:
             warnings.append(f"Shardlift could not read the {' and '.join(skipped)} when it took this snapshot")
-        if unreadable := next((entry for entry in current.unreadable if "ISM" in entry), None):
-            problem = "cannot check whether ISM will delete the restored indices"
-            if error := current.read_errors.get(unreadable):
+        if ISM_OBJECTS in current.unreadable:
+            problem = "cannot resume the ISM policies of the restored indices, or check whether ISM will delete them"
+            if error := current.read_errors.get(ISM_OBJECTS):
                 hint = "check that the index .opendistro-ism-config is available"
                 warnings.append(f"{problem}: {error}; {hint}, " + self._format_remedy(None))
             else:
@@ -279,14 +275,17 @@ class RestoreFinisher:
         return command("shardlift snapshot restore {} {} --indices {}", self.target.name, self.snapshot, NO_INDICES)
 
 
-def _get_restored_names(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
-    """Return two mappings from names in the snapshot to names in the target cluster.
+def _find_existing_indices(contents: SnapshotContents, current: ClusterObjects) -> Names:
+    """Return the snapshot's indices and data streams that exist in the target, for a restore that selects none."""
+    existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
+    backing = {index for members in current.data_streams.values() for index in members}
+    return {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)}
 
-    The first covers the indices and data streams that need post-restore steps. The second covers only the indices whose
-    documents come from the snapshot.
-    """
+
+def _get_restored_names(plan: RestorePlan, current: ClusterObjects) -> Names:
+    """Return the restored indices, and the data streams that they belong to."""
     indices = {old: plan.indices[old] for old in plan.names if old in plan.indices}
     new_names = {*indices.values()}
     old_names = {new: old for old, new in plan.streams.items()}
     streams = (name for name, members in current.data_streams.items() if not new_names.isdisjoint(members))
-    return indices | {old_names.get(name, name): name for name in streams}, indices
+    return indices | {old_names.get(name, name): name for name in streams}

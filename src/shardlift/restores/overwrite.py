@@ -10,13 +10,14 @@ from http import HTTPStatus
 
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.admission.admission import RequestDeadline
+from shardlift.engine.calls import NAMES_PER_CHANGE, split_names
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.changes import ChangeSender
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
-from shardlift.messages.remedy import advise
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Cluster, Snapshot, SnapshotState
 from shardlift.model.changes import ClusterChange
 from shardlift.model.containers import advise_adoption
@@ -39,6 +40,7 @@ from shardlift.store.snapshots import SnapshotNote
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import Deadline
 
+_CLOSING_SUBJECT = "closing of indices"
 _POLL_S = 0.5
 _LOGIN_TIMEOUT_S = 60.0
 _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
@@ -54,14 +56,20 @@ def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
     return (f"{problem}: {snapshot.verification_error}",)
 
 
-async def set_index_closed(changes: ChangeSender, index: str, *, closed: bool) -> None:
+async def set_indices_closed(changes: ChangeSender, indices: Sequence[str], *, closed: bool) -> None:
+    """Close or open as many indices as fit in one request."""
     restores = changes.engine.restores
 
     async def is_applied() -> bool:
-        return (await restores.list_names()).get(index) is (NameKind.CLOSED if closed else NameKind.INDEX)
+        kinds = await restores.list_names()
+        return all(kinds.get(index) is (NameKind.CLOSED if closed else NameKind.INDEX) for index in indices)
 
-    change = ClusterChange.of_index(index, f"{'close' if closed else 'open'} {quote_name(index)}")
-    await changes.send(change, lambda: restores.set_closed(index, closed=closed), is_applied)
+    change = ClusterChange(_CLOSING_SUBJECT, f"{'close' if closed else 'open'} {_format_indices(indices)}")
+    await changes.send(change, lambda: restores.set_closed(indices, closed=closed), is_applied)
+
+
+def _format_indices(indices: Sequence[str]) -> str:
+    return format_names([*map(quote_name, indices)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,17 +181,17 @@ class OverwriteGuard:
     @asynccontextmanager
     async def close_replaced_indices(self) -> AsyncIterator[None]:
         """Close the indices to replace. Reopen them after an error."""
-        closed: list[str] = []
+        closed: list[list[str]] = []
         try:
-            for index in (entry for entry in self.plan.replaced if self.existing_names[entry] is NameKind.INDEX):
-                await self._close_index(index, closed)
+            open_indices = (entry for entry in self.plan.replaced if self.existing_names[entry] is NameKind.INDEX)
+            for batch in split_names(open_indices, NAMES_PER_CHANGE):
+                await self._close_indices(batch, closed)
             yield
         except ShardliftError as error:
-            if stuck := [index for index in closed if not await self._reopen_index(index)]:
-                error.remedy = (
-                    f"{format_names([*map(quote_name, stuck)])} may still be closed: "
-                    f"{request('POST {}/_open', stuck[0])}"
-                )
+            if stuck := [batch for batch in closed if not await self._reopen_indices(batch)]:
+                requests = (request("POST " + ",".join(["{}"] * len(batch)) + "/_open", *batch) for batch in stuck)
+                names = _format_indices([index for batch in stuck for index in batch])
+                error.remedy = advise("{} may still be closed: {}", names, join_remedies(" and ", requests))
             raise
 
     async def wait_for_security_index(self) -> tuple[str, ...]:
@@ -216,20 +224,21 @@ class OverwriteGuard:
             ),
         )
 
-    async def _close_index(self, index: str, closed: list[str]) -> None:
+    async def _close_indices(self, indices: list[str], closed: list[list[str]]) -> None:
         try:
-            for stream in (name for name, members in self.streams.items() if members[-1] == index):
-                await self.changes.roll_over(stream, index)  # the engine cannot close a write index
-            closed.append(index)
-            await set_index_closed(self.changes, index, closed=True)
+            for stream, members in self.streams.items():
+                if members[-1] in indices:
+                    await self.changes.roll_over(stream, members[-1])  # the engine cannot close a write index
+            closed.append(indices)
+            await set_indices_closed(self.changes, indices, closed=True)
         except EngineError as error:
-            if not error.is_retryable and index in closed:
-                closed.remove(index)
-            raise self._translate_engine_error(f"close {quote_name(index)}", error) from None
+            if not error.is_retryable and indices in closed:
+                closed.remove(indices)
+            raise self._translate_engine_error(f"close {_format_indices(indices)}", error) from None
 
-    async def _reopen_index(self, index: str) -> bool:
+    async def _reopen_indices(self, indices: Sequence[str]) -> bool:
         try:
-            await set_index_closed(self.changes, index, closed=False)
+            await set_indices_closed(self.changes, indices, closed=False)
         except EngineError, FencedError:
             return False
         return True

@@ -26,7 +26,7 @@ from shardlift.planning.restore import placement_messages as messages
 from shardlift.planning.restore.parts import FiltersByIndex, RestorePart, list_filters_to_put_back, split_restore
 from shardlift.planning.restore.placement import Placement, assess_placements, list_candidates, needs_host_names
 from shardlift.planning.restore.plan import RestorePlan
-from shardlift.restores.overwrite import set_index_closed
+from shardlift.restores.overwrite import set_indices_closed
 from shardlift.restores.submission import RestoreSubmitter
 
 
@@ -193,7 +193,7 @@ class PlacementCorrector:
                 self._report_unmet({name: filters}, None)
                 continue
             try:
-                await set_index_closed(self.changes, name, closed=True)
+                await set_indices_closed(self.changes, [name], closed=True)
                 closed[old_names[name]] = filters
             except EngineError as error:
                 self._report_unmet({name: filters}, error)

@@ -61,6 +61,7 @@ def _combine_reports(first: RestoreReport, latest: RestoreReport, placement: Res
         latest,
         created=tuple(dict.fromkeys((*first.created, *latest.created))),
         suspended=tuple(dict.fromkeys((*first.suspended, *latest.suspended))),
+        unmanaged=tuple(dict.fromkeys((*first.unmanaged, *latest.unmanaged))),
         missing=(*latest.missing, *placement.missing),
         warnings=(*placement.warnings, *latest.warnings),
         dropped_filters=placement.dropped_filters,
@@ -76,6 +77,7 @@ def _mention_accepted_requests(error: ShardliftError, accepted: RestorePlan, rep
         "select only the remaining indices when you repeat the restore",
         *(f"{quote_name(entry.name)}: {entry.reason}: " + entry.remedy for entry in report.missing),
         *(f"to resume the policy that would delete {quote_name(s.index)}, send " + s.resume for s in report.suspended),
+        *(f"{quote_name(entry.index)} has no ISM policy, because {entry.reason}" for entry in report.unmanaged),
         *report.warnings,
     )
     error.remedy = join_remedies("; ", filter(None, notes))

@@ -1,10 +1,10 @@
 """Snapshot restores into the same cluster or another cluster of the project.
 
-The engine copies the shards and tracks the progress. Shardlift stores no restore state, so a restore continues if
-Shardlift exits.
+The engine copies the shards and tracks the progress, so a restore continues if Shardlift exits.
 """
 
 import asyncio
+import math
 from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -28,6 +28,7 @@ from shardlift.model.abandoned_history import get_repository_location, mark_unsa
 from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.observation import find_oldest_node
+from shardlift.model.rebuilt_names import find_unfinished_copies
 from shardlift.model.restore import (
     NO_INDICES,
     IndexRestore,
@@ -41,6 +42,7 @@ from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.placement_messages import describe_dropped_filters
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
@@ -50,6 +52,7 @@ from shardlift.planning.restore.plan import (
     plan_restore,
     require_restore_space,
 )
+from shardlift.planning.restore.remedies import warn_about_unfinished_copies
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.restores.completion import RestoreFinisher
 from shardlift.restores.failures import explain_failures
@@ -65,6 +68,7 @@ from shardlift.store.journal import Journal
 from shardlift.store.leases import LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
+from shardlift.store.unfinished_restores import UnfinishedRestores
 from shardlift.timing.clock import Clock
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
@@ -98,16 +102,19 @@ class StartedRestore:
 
 @dataclass(frozen=True, slots=True)
 class _RestoreRequest:
-    """What to restore. `repository` is the source cluster's name for it, and `saved` has the snapshot's objects."""
+    """What to restore. `saved` has the snapshot's objects.
+
+    `deletions`: when the source cluster has last deleted an index of each name.
+    """
 
     source: Cluster
     target: Cluster
-    repository: str
     snapshot: ObservedSnapshot
     saved: ClusterObjects | None
     indices: str
     renaming: RenamePattern
     options: RestoreOptions
+    deletions: Mapping[str, float]
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +129,7 @@ class _PlannedRestore:
     oldest: ObservedNode
     warnings: list[str]
     placement: PlacementPlan
+    exempts_from_ism: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,13 +227,13 @@ class RestoreService:
         target = await self._store.load_cluster(into, source.project_id) if into else source
         set_audit_action("snapshot.restore", cluster_id=target.id)
         target = await self._snapshots.store_repository_choice(target, safety_repository)
-        repository, snapshot = await self._fetch_source_snapshot(source, target, ref)
+        snapshot, deletions = await self._fetch_source_snapshot(source, target, ref)
         set_audit_action(
             "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
         )
         _require_finished_snapshot(snapshot, source)
         saved, warnings = await self._load_saved_objects(source, snapshot)
-        request = _RestoreRequest(source, target, repository, snapshot, saved, indices, renaming, options)
+        request = _RestoreRequest(source, target, snapshot, saved, indices, renaming, options, deletions)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
             await changes.settle(RESTORE_SUBJECT)
@@ -244,12 +252,17 @@ class RestoreService:
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
-            submitter = RestoreSubmitter(changes, target, planned.repository, snapshot.name, renaming, plan)
+            unfinished = UnfinishedRestores(self._store.database, target.id, snapshot.name)
+            submitter = RestoreSubmitter(
+                changes, target, planned.repository, snapshot.name, renaming, plan, unfinished, planned.exempts_from_ism
+            )
             safety_name = safety.snapshot.observed.name if safety.snapshot else None
             sequence = RestoreSequence(
                 overwrite,
                 PlacementCorrector(changes, submitter, planned.placement, saved),
-                partial(RestoreFinisher, engine, lease, target, snapshot.name, saved, planned.oldest, elsewhere),
+                partial(
+                    RestoreFinisher, engine, lease, unfinished, target, snapshot.name, saved, planned.oldest, elsewhere
+                ),
                 contents,
                 self._clock,
             )
@@ -264,7 +277,9 @@ class RestoreService:
 
             return await _run_shielded(restore())
 
-    async def _fetch_source_snapshot(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, ObservedSnapshot]:
+    async def _fetch_source_snapshot(
+        self, source: Cluster, target: Cluster, ref: str
+    ) -> tuple[ObservedSnapshot, Mapping[str, float]]:
         try:
             async with self._backend.open_engine(source) as engine:
                 snapshot = await locate_snapshot(source, engine, ref)
@@ -283,6 +298,7 @@ class RestoreService:
                 nodes = await engine.fetch_nodes()
                 periods = reconcile_periods(current.upgrade_periods, nodes)
                 (snapshot,) = mark_required_versions([snapshot], periods, nodes)
+                deletions = await engine.restores.fetch_deletion_times()
         except EngineError as error:
             if error.is_retryable and target.id != source.id:
                 error.remedy = advise(
@@ -293,7 +309,7 @@ class RestoreService:
                     target.name,
                 )
             raise
-        return repository, snapshot
+        return snapshot, deletions
 
     async def _load_saved_objects(
         self, source: Cluster, snapshot: ObservedSnapshot
@@ -402,7 +418,8 @@ def _get_sort_key(restore: SnapshotRestoreState) -> tuple[bool, int]:
 
 async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedRestore:
     """Read the target cluster and the snapshot's contents, and decide what to restore. This changes nothing."""
-    source, target, repository, snapshot = request.source, request.target, request.repository, request.snapshot
+    source, target, snapshot = request.source, request.target, request.snapshot
+    repository = snapshot.repository
     nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
     nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
     warnings = check_snapshot_version(snapshot, target.name, nodes)
@@ -412,9 +429,11 @@ async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedR
     existing_names = await engine.restores.list_names()
     oldest = find_oldest_node(nodes)
     has_streams = NameKind.DATA_STREAM in existing_names.values()
-    streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
+    streams = (await engine.objects.read_metadata()).data_streams if has_streams else {}
     features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
-    context = RestoreContext(request.options, request.saved, streams, features_only)
+    started_at_s = snapshot.started_at.timestamp() if snapshot.started_at else math.inf
+    unfinished = find_unfinished_copies(contents.indices, started_at_s, request.deletions)
+    context = RestoreContext(request.options, request.saved, streams, features_only, unfinished)
     try:
         plan = plan_restore(contents, request.indices, request.renaming, existing_names, context)
     except IncompleteSnapshotError as error:
@@ -422,6 +441,20 @@ async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedR
             engine, repository, error.indices, target.upgrade_periods, nodes
         )
         raise
+    warnings += warn_about_unfinished_copies(unfinished - plan.indices.keys(), contents)
     require_restore_space(plan, target.name, nodes, settings)
     placement = await plan_placement(engine, target, plan, request.saved)
-    return _PlannedRestore(plan, repository, contents, existing_names, streams, oldest, warnings, placement)
+    has_positions = oldest.engine is EngineKind.OPENSEARCH and get_saved_ism_state(request.saved) is not None
+    exempts_from_ism = has_positions and await _may_have_ism_policies(engine)
+    return _PlannedRestore(
+        plan, repository, contents, existing_names, streams, oldest, warnings, placement, exempts_from_ism
+    )
+
+
+async def _may_have_ism_policies(engine: Engine) -> bool:
+    try:
+        return await engine.ism.has_policies()
+    except EngineError as error:
+        if error.status is None:
+            raise
+        return True  # only the plugin can deny the request, or fail to search its index

@@ -16,6 +16,7 @@ from shardlift.model.restore import NameKind, RestoreSpec, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.parts import RestorePart
 from shardlift.planning.restore.plan import RestorePlan
+from shardlift.store.unfinished_restores import UnfinishedRestores
 
 RESTORE_SUBJECT = "restore"
 # The errors for an alias that has the name of an existing or a renamed index, or that gets a second write index.
@@ -27,6 +28,7 @@ class RestoreSubmitter:
     """Sends the requests of one restore.
 
     `plan`: it loses its aliases once the engine refuses them.
+    `exempts_from_ism`: the target may have ISM templates, and Shardlift knows which policies the indices had.
     `accepted`: the names in the requests that the engine has accepted.
     """
 
@@ -36,6 +38,8 @@ class RestoreSubmitter:
     snapshot: str
     renaming: RenamePattern
     plan: RestorePlan
+    unfinished: UnfinishedRestores
+    exempts_from_ism: bool
     accepted: list[str] = field(default_factory=list)
 
     async def submit(self, parts: Sequence[RestorePart], contents: SnapshotContents) -> None:
@@ -51,19 +55,30 @@ class RestoreSubmitter:
             if part is parts[-1]:
                 features = plan.feature_states if contents.feature_states and plan.is_destructive else None
                 order = replace(order, global_state=plan.global_state, feature_states=features)
-            await self._send(order, plan.replaced)
+            await self._record_and_send(order, plan.replaced)
             self.accepted += part.names
 
     async def repeat(self, part: RestorePart, *, is_closed: bool) -> None:
         """Restore indices again that are now closed, and so keep their aliases, or that have been deleted."""
         order = self._build_order(part)
         closed = [self.plan.indices[name] for name in part.names] if is_closed else ()
-        await self._send(replace(order, aliases=order.aliases and not is_closed), closed)
+        await self._record_and_send(replace(order, aliases=order.aliases and not is_closed), closed)
 
     def _build_order(self, part: RestorePart) -> RestoreSpec:
         renaming = self.renaming.pattern, self.renaming.replacement
         order = RestoreSpec(self.repository, self.snapshot, part.names, self.plan.aliases, *renaming)
-        return replace(order, ignored_settings=part.ignored)
+        return replace(
+            order, ignored_settings=part.ignored, is_exempt_from_ism=self.exempts_from_ism and bool(part.names)
+        )
+
+    async def _record_and_send(self, order: RestoreSpec, closed: Collection[str]) -> None:
+        indices = {old: self.plan.indices[old] for old in order.names if old in self.plan.indices}
+        await self.unfinished.add(indices)
+        try:
+            await self._send(order, closed)
+        except RefusedError, ChangeRefusedError:
+            await self.unfinished.remove(indices.values())
+            raise
 
     async def _send(self, order: RestoreSpec, closed: Collection[str]) -> None:
         changes, target = self.changes, self.target

@@ -3,6 +3,8 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
+from shardlift.engine.ism import RestIsm
+from shardlift.engine.lifecycle import fetch_ism_status
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.outcomes import ENGINE_TIMEOUT_S, PENDING_FACTOR
 from shardlift.engine.protocol import Engine
@@ -39,6 +41,7 @@ from shardlift.simulator import force_merges, membership, movement, resizing, sn
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
+from shardlift.simulator.ism_api import SimIsmRequester
 from shardlift.simulator.object_calls import SimObjects
 from shardlift.simulator.observations import (
     build_retention_lease,
@@ -88,6 +91,7 @@ class _BaseSimEngine(Engine):
         self.indices = SimIndices(self._calls)
         self.restores = SimRestores(self._calls)
         self.objects = SimObjects(self._calls)
+        self.ism = RestIsm(SimIsmRequester(self._calls))
 
     async def observe(
         self,
@@ -252,13 +256,12 @@ class _BaseSimEngine(Engine):
         await self._calls.change("clear_voting_exclusions", "", membership.clear_exclusions)
 
     async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
-        is_ism = engine is EngineKind.OPENSEARCH
+        if engine is EngineKind.OPENSEARCH and self._calls.world.surroundings.ism_policies:
+            return await fetch_ism_status(self.ism)
         async with self._calls.read("policies") as world:
             steps = world.surroundings.steps
-            errors = tuple(PolicyError(name, step.action, is_ism) for name, step in steps.items() if step.has_failed)
-            return PolicyStatus(
-                is_ism and bool(world.surroundings.ism_policies), errors, world.surroundings.is_ilm_stopped
-            )
+            errors = tuple(PolicyError(name, step.action) for name, step in steps.items() if step.has_failed)
+            return PolicyStatus(errors=errors, is_stopped=world.surroundings.is_ilm_stopped)
 
     async def fetch_active_features(self) -> frozenset[str]:
         async with self._calls.read("jobs") as world:

@@ -9,6 +9,7 @@ from shardlift.model import CopyState, EngineKind, ShardCopy, Version
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.observation import NEW_COPY_REASONS
 from shardlift.model.reindexing import FLOOD_BLOCK, WRITE_BLOCK
+from shardlift.simulator.ism_jobs import IsmJob
 
 ShardId = tuple[str, int]
 """The index name and shard number, shared by all copies of a shard."""
@@ -287,7 +288,7 @@ class PersistedMetadata:
     """The part of the cluster state that a master persists to disk. Newer states have a higher `number`.
 
     `snapshots`: the snapshot names that the cluster expects in the repository.
-    `policy_steps`, `failed_steps`, `ism_policies`: the state of the lifecycle policies, as in `Surroundings`.
+    `policy_steps`, `failed_steps`, `ism_jobs`: the state of the lifecycle policies, as in `Surroundings`.
     """
 
     number: int
@@ -299,7 +300,7 @@ class PersistedMetadata:
     snapshots: set[str]
     policy_steps: dict[str, PolicyStep] = field(default_factory=dict)
     failed_steps: dict[str, str] = field(default_factory=dict)
-    ism_policies: dict[str, str] = field(default_factory=dict)
+    ism_jobs: dict[str, IsmJob] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

@@ -70,5 +70,3 @@ def roll_over(world: SimWorld, name: str) -> None:
         new.aliases[name] = old.aliases.pop(name)
     old.used, old.rolled_over_ms = False, world.to_wall_time_ms(world.now_s)
     world.surroundings.rollovers[old.name] = name
-    if old.name in (ism_policies := world.surroundings.ism_policies):  # as an ISM template would
-        ism_policies[new.name] = ism_policies[old.name]

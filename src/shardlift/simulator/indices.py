@@ -10,7 +10,7 @@ from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Ver
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import FLOOD_BLOCK, HITS_MAX, DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import FLOOD_BLOCK, HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
 from shardlift.simulator import lifecycle, reindexing
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimIndex
@@ -65,14 +65,7 @@ class SimIndices:
         await self._calls.change("delete_index", name, apply)
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
-        def apply(world: SimWorld) -> None:
-            _get_index(world, name)
-            if settings.keys() != {FLOOD_BLOCK}:
-                require_unblocked(world, name)
-            for key, value in settings.items():
-                world.put_index_setting(name, key, None if value is None else str(value))
-
-        await self._calls.change("put_index_settings", name, apply)
+        await self._calls.change("put_index_settings", name, lambda world: put_index_settings(world, name, settings))
 
     async def put_meta(self, index: IndexBody) -> None:
         def apply(world: SimWorld) -> None:
@@ -117,6 +110,26 @@ class SimIndices:
     async def sample_documents(self, name: str, size: int) -> list[DocumentKey]:
         async with self._calls.read("sample_documents", name) as world:
             return [DocumentKey(str(number)) for number in range(min(size, reindexing.count_documents(world, name)))]
+
+    async def list_documents(self, name: str, hits_max: int) -> list[DocumentKey]:  # noqa: ARG002
+        async with self._calls.read("list_documents", name) as world:
+            return [DocumentKey(str(number)) for number in range(reindexing.count_documents(world, name))]
+
+    async def sample_shard(self, name: str, shard: int, size: int, *, is_random: bool) -> list[DocumentKey]:  # noqa: ARG002
+        return await self.sample_documents(name, size)
+
+    async def fetch_sources(self, name: str, documents: Sequence[DocumentKey]) -> list[str | None]:
+        async with self._calls.read("sources", name) as world:
+            _get_index(world, name)
+            return ["{}"] * len(documents)
+
+    async def count_word_matches(
+        self,
+        name: str,  # noqa: ARG002
+        documents: Sequence[DocumentKey],  # noqa: ARG002
+        probes: Sequence[WordProbe],
+    ) -> list[int]:
+        return [0] * len(probes)
 
     async def fetch_indexed_values(
         self,
@@ -254,6 +267,15 @@ class SimIndices:
 
     async def delete_template(self, name: str) -> None:
         await self._calls.change("delete_template", name, lambda world: world.surroundings.templates.pop(name, None))
+
+
+def put_index_settings(world: SimWorld, name: str, settings: Mapping[str, object]) -> None:
+    _get_index(world, name)
+    if settings.keys() != {FLOOD_BLOCK}:
+        require_unblocked(world, name)
+    for key, value in settings.items():
+        text = str(value).lower() if isinstance(value, bool) else str(value)
+        world.put_index_setting(name, key, None if value is None else text)
 
 
 def _get_index(world: SimWorld, name: str) -> SimIndex:

@@ -1,11 +1,10 @@
-"""Simulated lifecycle policies: Elasticsearch's ILM, and OpenSearch's ISM.
+"""Simulated lifecycle policies: Elasticsearch's ILM. Each poll also runs OpenSearch's ISM (`simulator.ism`).
 
-ILM advances after each change and at each poll. ISM takes one step per poll, and none while the nodes' versions differ.
-An `allocate`, `shrink` or `forcemerge` with parameters takes the steps of `policy_steps`. Any other action is one step,
-of which only `rollover`, `shrink`, `readonly` and `delete` have an effect. A rollover has only the condition `max_age`.
+ILM advances after each change and at each poll. An `allocate`, `shrink` or `forcemerge` with parameters takes the steps
+of `policy_steps`. Any other action is one step, of which only `rollover`, `shrink`, `readonly` and `delete` have an
+effect. A rollover has only the condition `max_age`.
 
-Sources: Elasticsearch's `IndexLifecycleRunner` and `IndexLifecycleTransition`, and `ManagedIndexRunner` and
-`SkipExecution` of OpenSearch's index-management plugin.
+Sources: Elasticsearch's `IndexLifecycleRunner` and `IndexLifecycleTransition`.
 """
 
 from collections.abc import Mapping
@@ -20,19 +19,17 @@ from shardlift.model.cluster_objects import (
     Body,
     PolicyStep,
 )
-from shardlift.model.lifecycle import ISM_CONFIG_INDEX
-from shardlift.simulator import policy_steps
+from shardlift.model.lifecycle import parse_ms
+from shardlift.simulator import ism, policy_steps
 from shardlift.simulator.entities import RESIZE_SOURCE, IndexSpec, SimIndex
 from shardlift.simulator.index_creation import find_write_index, make_refusal, roll_over
 from shardlift.simulator.policy_steps import Step, StepError, is_in_snapshot
 from shardlift.simulator.reindexing import copy_documents
 from shardlift.simulator.world import SimWorld
 
-ISM_ROLLOVER_ALIAS = "index.plugins.index_state_management.rollover_alias"
 _FIRST_MAJOR_WITH_RETRIES = 7
 _PHASES = ("hot", "warm", "cold", "frozen", "delete")
 _ACTIONS = ("set_priority", "rollover", "readonly", "allocate", "shrink", "forcemerge", "wait_for_snapshot", "delete")
-_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000}
 _END = "complete"
 _FAILED = "ERROR"
 _START = PolicyStep("new", _END, _END)
@@ -45,7 +42,7 @@ def start_polling(world: SimWorld, interval_s: float) -> None:
         world.schedule_callback(interval_s, poll)
         done = len(world.surroundings.actions)
         run_policies(world, is_poll=True)
-        return "; ".join(f"ILM: {' '.join(action)}" for action in world.surroundings.actions[done:])
+        return "; ".join(f"policy: {' '.join(action)}" for action in world.surroundings.actions[done:])
 
     world.schedule_callback(interval_s, poll)
 
@@ -59,41 +56,25 @@ def run_policies(world: SimWorld, *, is_poll: bool = False) -> None:
     """Advance each index as far as its policy allows. Only a poll rolls over, or retries a failed step."""
     surroundings = world.surroundings
     has_master = world.elected is not None and world.nodes[world.elected].is_active_member
-    if surroundings.is_ilm_stopped or not surroundings.policies or not has_master or world.recovers_at_s is not None:
+    has_policies = surroundings.policies or surroundings.ism_policies
+    if surroundings.is_ilm_stopped or not has_policies or not has_master or world.recovers_at_s is not None:
         return
-    is_ism_due = is_poll and len({node.release for node in world.nodes.values() if node.up}) == 1
     with world.hold_events():
-        for index in list(world.indices.values()):
-            is_ism = index.name in surroundings.ism_policies
-            if is_ism_due if is_ism else is_poll:
+        if is_poll:
+            ism.run_jobs(world)
+        for index in list(world.indices.values()) if surroundings.policies else ():
+            if is_poll:
                 _advance(world, index, is_poll=True)
-            while not is_ism and index.name in world.indices and _advance(world, index, is_poll=False):
+            while index.name in world.indices and _advance(world, index, is_poll=False):
                 pass
 
 
-def get_policy(world: SimWorld, index: SimIndex) -> str:
-    """Return the name of the index's policy, or an empty string."""
-    return world.surroundings.ism_policies.get(index.name) or index.settings.get(ILM_POLICY, "")
-
-
-def manage_with_ism(world: SimWorld, name: str, policy: str) -> None:
-    """Give an index an ISM policy. This creates ISM's configuration index, by which Shardlift recognizes ISM."""
-    world.surroundings.ism_policies[name] = policy
-    if ISM_CONFIG_INDEX not in world.indices:
-        replicas = min(sum(node.is_data_node for node in world.nodes.values()) - 1, 1)
-        world.create_index(IndexSpec(ISM_CONFIG_INDEX, primaries=1, replicas=replicas, copy_bytes=1))
-
-
-def pin_for_shrink(world: SimWorld, name: str, node: str, *, is_ism: bool = False) -> None:
+def pin_for_shrink(world: SimWorld, name: str, node: str) -> None:
     """Give an index a policy that shrinks it, and that has just pinned it to the node. A poll continues from there."""
     index, surroundings = world.indices[name], world.surroundings
     surroundings.policies["shrink"] = {"warm": {"actions": {"shrink": {"number_of_shards": 1}}}}
-    if is_ism:
-        manage_with_ism(world, name, "shrink")
-    else:
-        index.settings[ILM_POLICY] = "shrink"
-    step = policy_steps.ISM_PINNED_STEP if is_ism else policy_steps.ILM_PINNED_STEP
-    _put_step(world, index, PolicyStep("warm", "shrink", step, _now_ms(world)))
+    index.settings[ILM_POLICY] = "shrink"
+    _put_step(world, index, PolicyStep("warm", "shrink", policy_steps.ILM_PINNED_STEP, _now_ms(world)))
     policy_steps.pin_index(world, index, node)
 
 
@@ -105,7 +86,7 @@ def fail_step(world: SimWorld, name: str) -> None:
 
 
 def retry_step(world: SimWorld, name: str) -> None:
-    """Simulate `POST {name}/_ilm/retry`, or `POST _plugins/_ism/retry/{name}`."""
+    """Simulate `POST {name}/_ilm/retry`."""
     failed_step = world.surroundings.failed_steps[name]
     _put_step(world, world.indices[name], replace(world.surroundings.steps[name], name=failed_step))
 
@@ -135,11 +116,11 @@ def _get_steps(world: SimWorld, index: SimIndex, phase: str, action: str) -> Map
     parameters = _get_phases(world, index).get(phase, {}).get("actions", {}).get(action)
     if not parameters or parameters.get("number_of_shards") == index.primaries:
         return {}
-    return policy_steps.get_steps(action, is_ism=index.name in world.surroundings.ism_policies)
+    return policy_steps.get_steps(action)
 
 
 def _get_phases(world: SimWorld, index: SimIndex) -> Body:
-    return world.surroundings.policies.get(get_policy(world, index), {})
+    return world.surroundings.policies.get(index.settings.get(ILM_POLICY, ""), {})
 
 
 def _list_positions(phases: Body) -> list[tuple[str, str]]:
@@ -169,7 +150,7 @@ def _advance(world: SimWorld, index: SimIndex, *, is_poll: bool) -> bool:
     sequence = _get_steps(world, index, step.phase, step.action)
     if step.action == _END:
         start_ms = int(index.settings.get(ORIGINATION_DATE) or step.start_ms or 0)
-        is_complete = _now_ms(world) - start_ms >= _parse_age_ms(phases[phase].get("min_age", "0s"))
+        is_complete = _now_ms(world) - start_ms >= parse_ms(phases[phase].get("min_age", "0s"))
     elif sequence:
         is_complete = _take_step(world, index, sequence, is_poll=is_poll)
     else:
@@ -198,7 +179,7 @@ def _take_step(world: SimWorld, index: SimIndex, sequence: Mapping[str, Step], *
     surroundings = world.surroundings
     if surroundings.steps[index.name].has_failed:
         retries = world.nodes[world.elected or ""].version.major >= _FIRST_MAJOR_WITH_RETRIES
-        if not is_poll or not retries or index.name in surroundings.ism_policies:
+        if not is_poll or not retries:
             return False
         retry_step(world, index.name)
     step = surroundings.steps[index.name]
@@ -233,12 +214,12 @@ def _needs_no_shrink(world: SimWorld, index: SimIndex) -> bool:
 def _roll_over(world: SimWorld, index: SimIndex) -> bool:
     """Follow `WaitForRolloverReadyStep` and `UpdateRolloverLifecycleDateStep`."""
     steps = world.surroundings.steps
-    target = index.data_stream or index.settings.get(ROLLOVER_ALIAS) or index.settings.get(ISM_ROLLOVER_ALIAS, "")
+    target = index.data_stream or index.settings.get(ROLLOVER_ALIAS, "")
     is_complete = index.settings.get(INDEXING_COMPLETE) == "true"
     is_write_index = find_write_index(world, target) is index
     if is_write_index and not is_complete and index.rolled_over_ms is None:
         max_age = _get_phases(world, index)["hot"]["actions"]["rollover"]["max_age"]
-        if _now_ms(world) - int(index.settings.get("index.creation_date", 0)) < _parse_age_ms(max_age):
+        if _now_ms(world) - int(index.settings.get("index.creation_date", 0)) < parse_ms(max_age):
             return False
         index.copy_bytes = max(index.copy_bytes, world.surroundings.rollover_bytes)
         roll_over(world, target)
@@ -247,8 +228,7 @@ def _roll_over(world: SimWorld, index: SimIndex) -> bool:
         fail_step(world, index.name)
         return False
     steps[index.name] = replace(steps[index.name], start_ms=_now_ms(world) if is_complete else index.rolled_over_ms)
-    if index.name not in world.surroundings.ism_policies:
-        index.settings[INDEXING_COMPLETE] = "true"
+    index.settings[INDEXING_COMPLETE] = "true"
     return True
 
 
@@ -279,7 +259,3 @@ def _delete(world: SimWorld, index: SimIndex) -> bool:
 
 def _now_ms(world: SimWorld) -> int:
     return world.to_wall_time_ms(world.now_s)
-
-
-def _parse_age_ms(age: str) -> int:
-    return int(age[:-1]) * _UNITS_MS[age[-1]]

@@ -1,13 +1,17 @@
-"""The simulated implementation of `engine.protocol.ObjectsApi`. Of all objects, only aliases can be created."""
+"""The simulated implementation of `engine.protocol.ObjectsApi`. Only aliases and ISM policies can be created."""
 
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
+from http import HTTPStatus
 
+from shardlift.engine.cluster_objects import build_create_object_call
+from shardlift.engine.ism import RestIsm
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import ISM_OBJECTS, Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.simulator.calls import SimCalls
+from shardlift.simulator.ism_api import SimIsmRequester
 from shardlift.simulator.world import SimWorld
 
 _REFUSED = 400
@@ -21,23 +25,26 @@ class SimObjects:
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         async with self._calls.read("objects", engine) as world:
-            return _build_objects(world)
+            objects, has_ism = _build_objects(world), bool(world.surroundings.ism_policies)
+        if not has_ism:
+            return objects
+        try:
+            state = await RestIsm(SimIsmRequester(self._calls)).read()
+        except EngineError as error:
+            errors = {} if error.status == HTTPStatus.FORBIDDEN else {ISM_OBJECTS: error.message}
+            return replace(objects, unreadable=(ISM_OBJECTS,), read_errors=errors)
+        definitions = {**objects.definitions, ObjectKind.ISM_POLICY: state.policies}
+        return replace(objects, definitions=definitions, ism_positions=state.positions)
 
     async def read_metadata(self) -> ClusterObjects:
         async with self._calls.read("objects") as world:
             objects = _build_objects(world)
             return replace(objects, aliases={name: dict.fromkeys(own) for name, own in objects.aliases.items()})
 
-    async def fetch_ism_policies(self) -> Mapping[str, Body]:
-        async with self._calls.read("ism_policies") as world:
-            return {
-                name: {"policy": {"ism_template": [template]}}
-                for name, template in world.surroundings.ism_templates.items()
-            }
-
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
-        del body
-        raise EngineError(f"a simulated cluster cannot store {kind.path.format(name)}", status=_REFUSED)
+        if kind is not ObjectKind.ISM_POLICY:
+            raise EngineError(f"a simulated cluster cannot store {kind.path.format(name)}", status=_REFUSED)
+        await SimIsmRequester(self._calls)(build_create_object_call(kind, name, body), dict)
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
         def apply(world: SimWorld) -> None:
@@ -46,9 +53,6 @@ class SimObjects:
                 world.indices[index].aliases[alias] = definition
 
         await self._calls.change("update_aliases", "", apply)
-
-    async def set_ism_policy(self, index: str, policy: str | None) -> None:
-        raise EngineError(f"a simulated cluster has no ISM to assign {policy} to {index}", status=_REFUSED)
 
 
 def _build_objects(world: SimWorld) -> ClusterObjects:

@@ -9,6 +9,7 @@ from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, Sna
 from shardlift.simulator import restores
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimSnapshotIndex
+from shardlift.simulator.indices import put_index_settings
 from shardlift.simulator.snapshots import REPOSITORY, get_stored_snapshots
 from shardlift.simulator.world import SimWorld
 
@@ -67,15 +68,29 @@ class SimRestores:
     async def start_restore(self, order: RestoreSpec) -> None:
         def apply(world: SimWorld) -> None:
             saved = self._get_saved_indices(world, order.repository, order.snapshot)
+            jobs = dict(world.surroundings.ism_jobs)
             restores.start_restore(world, order, saved, world.delete_index)
+            world.surroundings.ism_jobs = jobs  # an overwritten index keeps its UUID
 
         await self._calls.change("begin_restore", order.snapshot, apply)
 
-    async def set_closed(self, index: str, *, closed: bool) -> None:
+    async def set_closed(self, indices: Sequence[str], *, closed: bool) -> None:
         def apply(world: SimWorld) -> None:
-            world.indices[index].closed = closed
+            for index in indices:
+                world.indices[index].closed = closed
 
-        await self._calls.change("close_index" if closed else "open_index", index, apply)
+        await self._calls.change("close_index" if closed else "open_index", ",".join(indices), apply)
+
+    async def put_settings(self, indices: Sequence[str], settings: Mapping[str, object]) -> None:
+        def apply(world: SimWorld) -> None:
+            for index in indices:
+                put_index_settings(world, index, settings)
+
+        await self._calls.change("put_index_settings", ",".join(indices), apply)
+
+    async def fetch_deletion_times(self) -> Mapping[str, float]:
+        async with self._calls.read("deletions") as world:
+            return dict(world.surroundings.deletions)
 
     async def fetch_progress(self) -> ObservedRestores:
         async with self._calls.read("restores") as world:

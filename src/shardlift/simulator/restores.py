@@ -5,6 +5,7 @@ from copy import deepcopy
 from dataclasses import replace
 
 from shardlift.errors import EngineError
+from shardlift.model.ism import ISM_OFF
 from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator import deciders, movement
@@ -73,6 +74,7 @@ def start_restore(
         )
         ignored = {*order.ignored_settings, INITIAL_RECOVERY}  # the engines apply the latter only during a shrink
         index.settings = {key: value for key, value in index.settings.items() if key not in ignored}
+        index.settings |= dict.fromkeys(ISM_OFF, "false") if order.is_exempt_from_ism else {}
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()

@@ -117,6 +117,7 @@ def add_backup_status(cluster: SimClusterState, observation: Observation, marks:
     repositories = [marks.mark_repository(entry, stored) for entry, stored in listed.items()]
     own = [snapshot for entry, stored in listed.items() if marks.holds_backups(entry) for snapshot in stored]
     lost = backups.list_mounts_without_source(backups.find_observed_mounts(observation), chain(*listed.values()))
+    observation = replace(observation, deletions=dict(cluster.surroundings.deletions))
     observation, _ = backups.add_backups(observation, repositories, own, marks)
     return backups.exclude_lost_mounts(observation, lost)
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 
 from shardlift.model.cluster_objects import Body, PolicyStep
 from shardlift.simulator.entities import SimForceMerge
+from shardlift.simulator.ism_jobs import IsmJob, IsmPolicyDocument
 
 
 @dataclass(slots=True)
@@ -11,11 +12,10 @@ class Surroundings:
     """The objects that only trials and tests create. They are not saved with the simulation.
 
     `templates`: the composable index templates, with flat settings.
-    `policies`: the phases of each policy. Those of ISM have the same form as those of ILM.
-    `ism_policies`: the policy of each index that ISM manages. Unlike ILM, it does not keep that in an index setting.
-    `ism_templates`: the `ism_template` of each policy that has one. It is only reported, and attaches nothing.
-    `steps`: the position of each index that a policy has started on.
-    `step_times_s`: when each index reached its current step.
+    `policies`: the phases of each ILM policy.
+    `ism_policies`, `ism_jobs`: ISM's policies, and the progress of each index that it manages.
+    `steps`: the position of each index that ILM has started on.
+    `step_times_s`: when each index reached its current step, or with ISM its action.
     `failed_steps`: the step that has failed, for each index in the error step.
     `actions`: the index, phase and action of everything that the policies have done.
     `merges`: the latest force merge of each index.
@@ -23,6 +23,7 @@ class Surroundings:
     `resizes`: the task and the start time of the request that created each shrunk index.
     `rollover_bytes`: the size that each shard has reached when a policy rolls its index over.
     `rollovers`: the alias or data stream that each index was rolled over for.
+    `deletions`: the Unix time of the latest deletion of each name.
     `followed`: the indices that another cluster replicates.
     `forbidden`: the calls that Shardlift's account has no privilege for.
     """
@@ -30,8 +31,8 @@ class Surroundings:
     templates: dict[str, Body] = field(default_factory=dict)
     policies: dict[str, Body] = field(default_factory=dict)
     steps: dict[str, PolicyStep] = field(default_factory=dict)
-    ism_policies: dict[str, str] = field(default_factory=dict)
-    ism_templates: dict[str, Body] = field(default_factory=dict)
+    ism_policies: dict[str, IsmPolicyDocument] = field(default_factory=dict)
+    ism_jobs: dict[str, IsmJob] = field(default_factory=dict)
     step_times_s: dict[str, float] = field(default_factory=dict)
     failed_steps: dict[str, str] = field(default_factory=dict)
     merges: dict[str, SimForceMerge] = field(default_factory=dict)
@@ -40,11 +41,12 @@ class Surroundings:
     rollover_bytes: int = 0
     actions: list[tuple[str, str, str]] = field(default_factory=list)
     rollovers: dict[str, str] = field(default_factory=dict)
+    deletions: dict[str, float] = field(default_factory=dict)
     followed: set[str] = field(default_factory=set)
     forbidden: set[str] = field(default_factory=set)
     is_ilm_stopped: bool = False
 
     def forget_index(self, name: str) -> None:
-        for by_index in (self.steps, self.ism_policies, self.failed_steps, self.merges, self.resizes, self.rollovers):
+        for by_index in (self.steps, self.ism_jobs, self.failed_steps, self.merges, self.resizes, self.rollovers):
             by_index.pop(name, None)
         self.followed.discard(name)

@@ -211,6 +211,7 @@ class SimWorld(SimClusterState):
         self.restores.pop(name, None)
         self.ailments.partial_bytes.pop(name, None)
         self.surroundings.forget_index(name)
+        self.surroundings.deletions[name] = self.to_wall_time_ms(self.now_s) / 1000
         self.copies[:] = [copy for copy in self.copies if copy.index != name]
         self.shards = {group: shard for group, shard in self.shards.items() if group[0] != name}
         self.moves = [move for move in self.moves if move.copy.index != name]

@@ -28,8 +28,10 @@ from shardlift.model import (
 from shardlift.model.backups import REPOSITORY
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.restore import NameKind
 from shardlift.model.snapshot import VerificationResult
 from shardlift.model.values.names import format_name_suggestion
+from shardlift.planning.restore.patterns import add_rebuilt_indices
 from shardlift.snapshots.listing import SnapshotLister
 from shardlift.snapshots.repository import (
     add_repository,
@@ -109,6 +111,9 @@ class SnapshotStarter:
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self.snapshot_store.write_note(cluster.id, name, order.note, names)
         objects = await _read_objects(cluster, engine)
+        if order.indices and not order.is_safeguard:  # that has exact names
+            existing = (name for name, kind in (await engine.restores.list_names()).items() if kind is NameKind.INDEX)
+            order = replace(order, indices=add_rebuilt_indices(order.indices, existing))
         if before_sending is not None:
             await before_sending()
         await _send_order(cluster, changes, order)

@@ -79,6 +79,10 @@ class JobStore:
         """Return the cluster's jobs that have not ended."""
         return await self._select_jobs(job.c.cluster_id == cluster_id, job.c.status == JobStatus.RUNNING)
 
+    async def list_running_rebuilds(self) -> tuple[Job, ...]:
+        """Return the REINDEX jobs of all clusters that have not ended, newest first."""
+        return await self._select_jobs(job.c.kind == JobKind.REINDEX, job.c.status == JobStatus.RUNNING)
+
     async def list_for_cluster(self, cluster_id: str, kind: JobKind, limit: int = 100) -> tuple[Job, ...]:
         """Return the cluster's latest jobs, newest first."""
         return await self._select_jobs(job.c.cluster_id == cluster_id, job.c.kind == kind, limit=limit)
@@ -149,7 +153,10 @@ class JobJournal(Journal):
         return await self._update_active_job(job_id, rebuilds=[asdict(rebuild) for rebuild in rebuilds])
 
     async def record_job_results(self, job_id: str, results: Iterable[RebuildResult]) -> None:
-        await self._update_active_job(job_id, results=[asdict(result) for result in results])
+        """Record the finished rebuilds, also of a job that is being aborted."""
+        await self._write_rows(
+            update(job).where(job.c.id == job_id).values(results=[asdict(result) for result in results])
+        )
 
     async def record_job_comparison(self, job_id: str, comparison: Comparison) -> None:
         await self._update_active_job(job_id, comparison=to_json(comparison))

@@ -52,7 +52,11 @@ class SavedIndexJournal(Journal):
                 f"page {page} of the saved documents of {name} is missing from Shardlift's database",
                 remedy="restore the index from its snapshot",
             )
-        return [IndexDocument(*values) for values in json.loads(text)]
+        # Up to schema 0034, a page has each source as an object.
+        return [
+            IndexDocument(key, source if isinstance(source, str) else json.dumps(source), *rest)
+            for key, source, *rest in json.loads(text)
+        ]
 
     async def save_page(self, name: str, page: int, documents: Sequence[IndexDocument]) -> None:
         rows = [(document.id, document.source, document.routing, document.version) for document in documents]

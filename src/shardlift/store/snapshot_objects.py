@@ -6,6 +6,7 @@ secrets, they do not prevent Shardlift from starting.
 """
 
 import base64
+import json
 import zlib
 from collections.abc import Collection
 from contextlib import suppress
@@ -16,7 +17,8 @@ from sqlalchemy import ColumnElement, and_, delete, insert, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import Cluster
-from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.cluster_objects import ISM_OBJECTS, ClusterObjects
+from shardlift.model.ism import IsmPosition
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value, write_rows
 from shardlift.store.encryption import Encryption, EncryptionError, load_used_key_ids
@@ -62,7 +64,13 @@ class SnapshotObjectStore:
         if encrypted is None:
             return None
         packed = self._encryption.decrypt(encrypted, _format_row_label(project_id, uuid))
-        return from_json(ClusterObjects, zlib.decompress(base64.b64decode(packed)).decode())
+        text = zlib.decompress(base64.b64decode(packed)).decode()
+        objects = from_json(ClusterObjects, text)
+        # Up to schema 0034, an entry has only the name of each index's ISM policy. A migration cannot decrypt it.
+        names = json.loads(text).get("ism_policies", {})
+        positions = {index: IsmPosition(policy) for index, policy in names.items()}
+        unreadable = tuple(ISM_OBJECTS if "ISM" in entry else entry for entry in objects.unreadable)
+        return replace(objects, ism_positions=positions or objects.ism_positions, unreadable=unreadable)
 
     async def delete(self, project_id: str, uuid: str) -> None:
         await write_rows(self._database, delete(table).where(_build_snapshot_filter(project_id, uuid)))

@@ -250,6 +250,16 @@ snapshot_objects = Table(
     Column("encrypted", Text, nullable=False),
 )
 
+# See `unfinished_restores.py`.
+unfinished_restore = Table(
+    "unfinished_restore",
+    metadata,
+    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), primary_key=True),
+    Column("name", String(255), primary_key=True),
+    Column("snapshot", Text, nullable=False),
+    Column("name_in_snapshot", Text, nullable=False),
+)
+
 # See `saved_indices.py`. `cluster_id` is not a foreign key, because these rows must survive the cluster's removal.
 saved_index = Table(
     "saved_index",

@@ -31,7 +31,7 @@ _REQUESTS = {
     "finalize the upgrade": "finalize",
     "change the task": "act",
     "change maintenance windows or gates": "policy change_rules",
-    "stop an operation": "operation.abort abort_comparison abort_job abort_operation",
+    "stop an operation": "operation.abort stop_rebuild abort_reindex abort_comparison abort_job abort_operation",
     "adopt a cluster": "cluster.adopt adopt adopt_cluster",
     "create a cluster": "cluster.create create_cluster begin_simulation",
     "delete a cluster": "cluster.delete delete_cluster",

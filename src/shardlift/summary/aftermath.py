@@ -6,11 +6,9 @@ from itertools import zip_longest
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
-from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
 from shardlift.model import Finding, SubStep, Task, TaskStatus, UpgradePathStatus
 from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
 from shardlift.model.finding import FindingTopic, Timing
-from shardlift.model.reindexing import RebuildResult
 from shardlift.model.release_order import get_engine_of_version
 from shardlift.planning.paths.version_advice import is_advice_for_version
 from shardlift.planning.restore_points import RestorePoint, list_source_versions
@@ -19,6 +17,7 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
 from shardlift.summary.policies import iter_policy_steps
+from shardlift.summary.rebuild_summary import iter_warning_steps, list_renames
 from shardlift.summary.recovery_options import describe_missing_sources
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
@@ -30,6 +29,8 @@ from shardlift.summary.wording import (
     text,
     to_sentence,
 )
+
+_AFTER_LAST_NODE = "The final summary has the request for this, which works only once all nodes are upgraded."
 
 
 def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeUpgrade | None) -> Summary:
@@ -95,12 +96,12 @@ def _iter_remaining_steps(upgrade: WholeUpgrade) -> Iterator[Step]:
                 step = _build_step(finding, finding.remedy)
                 yield replace(step, title=text("Before you approve: {}", step.title))
             elif finding.afterward and not (following and finding.topic is FindingTopic.DASHBOARDS):
-                yield _build_step(finding, finding.afterward)
+                step = _build_step(finding, finding.afterward)
+                is_early = step.commands and task.status is TaskStatus.RUNNING  # the old nodes would reject a request
+                yield replace(step, text=_AFTER_LAST_NODE, commands=()) if is_early else step
     for task in upgrade.tasks[:-1]:  # the last one reports them in its own note
         yield from iter_policy_steps(task)
-    for result in upgrade.rebuilds:
-        if result.warning:
-            yield Step(text("The rebuild of {} has a warning", result.index), as_message(to_sentence(result.warning)))
+    yield from iter_warning_steps(upgrade.rebuilds)
 
 
 def _is_due_before_approval(finding: Finding, task: Task) -> bool:
@@ -119,7 +120,7 @@ def _build_step(finding: Finding, advice: str) -> Step:
 
 
 def _iter_changes(upgrade: WholeUpgrade, cluster_state: ClusterState) -> Iterator[Changes]:
-    yield Changes("Renamed indices", _list_renames(upgrade.rebuilds), UPDATE_DELETION_JOBS)
+    yield list_renames(upgrade.rebuilds)
     findings = [finding for task in upgrade.completing_tasks for finding in task.plan.findings]
     yield Changes("Read-only indices", list_read_only_indices(findings))
     edits = dict.fromkeys(edit for task in upgrade.tasks for edit in _list_edits(task, upgrade))
@@ -142,12 +143,3 @@ def _list_edits(task: Task, upgrade: WholeUpgrade) -> Sequence[str]:
         return edits
     restored = (row.evidence.get("translated") for row in task.steps if row.order == SubStep.CONFIGURATION_RESTORATION)
     return [str(edit) for edits_of_node in restored if isinstance(edits_of_node, list) for edit in edits_of_node]
-
-
-def _list_renames(rebuilds: Sequence[RebuildResult]) -> tuple[str, ...]:
-    """Return one line for each renamed index. An index that was rebuilt twice has its first and its last name."""
-    originals: dict[str, str] = {}
-    for result in rebuilds:
-        if result.new is not None and result.new != result.index:
-            originals[result.new] = originals.pop(result.index, result.index)
-    return tuple(sorted(f"{old} is now {new}" for new, old in originals.items()))

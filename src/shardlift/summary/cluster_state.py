@@ -9,6 +9,7 @@ from functools import cached_property
 from shardlift.model import (
     Cluster,
     ClusterStatus,
+    Finding,
     Health,
     Image,
     StepRow,
@@ -25,6 +26,7 @@ from shardlift.model import (
 from shardlift.model.abandoned_history import UnrotatedRepository, list_unrotated
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.held_canary import HeldCanary
+from shardlift.model.job import Job, JobStatus
 from shardlift.model.policy import get_next_window_start, is_window_open
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
@@ -79,6 +81,8 @@ class ClusterState:
     `snapshots`: the snapshot coverage of the indices. Only loaded while a canary can be approved.
     `leftover_settings`: the settings that the ended task has not restored. Not loaded for cluster lists.
     `later_clusters`: the clusters whose upgrades an abort would cancel. Not loaded for cluster lists.
+    `rebuild`: a running rebuild that is not part of a path, or one that has ended since the latest task started.
+    `policy_findings`: what is wrong with the lifecycle policies. Only loaded for a summary.
     """
 
     cluster: Cluster
@@ -98,6 +102,8 @@ class ClusterState:
     snapshots: SnapshotCoverage | None = None
     leftover_settings: tuple[str, ...] = ()
     later_clusters: tuple[str, ...] = ()
+    rebuild: Job | None = None
+    policy_findings: tuple[Finding, ...] = ()
 
     @cached_property
     def phase(self) -> Phase:
@@ -166,8 +172,8 @@ class ClusterState:
             return SummaryState.TROUBLE
         if self.is_interrupted:
             return SummaryState.NEEDS_OPERATOR
-        if self.phase in _STATES:
-            return _STATES[self.phase]
+        if self.is_rebuilding or self.phase in _STATES:
+            return SummaryState.RUNNING if self.is_rebuilding else _STATES[self.phase]
         if self.held_canary is not None or self.unrotated_repositories:
             return SummaryState.NEEDS_OPERATOR
         if self.reading.health is None:
@@ -184,11 +190,18 @@ class ClusterState:
         return self.phase in {Phase.NONE, Phase.DONE, Phase.STOPPED}
 
     @property
+    def is_rebuilding(self) -> bool:
+        """Whether a rebuild is running. A task or path does not advance meanwhile."""
+        return self.rebuild is not None and self.rebuild.status is JobStatus.RUNNING
+
+    @property
     def needs_runner(self) -> bool:
-        """Whether the cluster has a task or upgrade path that needs a runner process to advance.
+        """Whether the cluster has a task, rebuild or upgrade path that needs a runner process to advance.
 
         This is False while its upgrade path is queued behind another cluster's upgrade.
         """
+        if self.is_rebuilding:
+            return True
         if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
             wait = self.path.waits if self.path else None
             return wait is None or wait.kind is not WaitKind.QUEUE
@@ -201,7 +214,7 @@ class ClusterState:
         This is False if the task is waiting for an operator's decision anyway and has left no node stopped.
         """
         awaits_decision = self.phase in {Phase.APPROVAL, Phase.PAUSED, Phase.PATH_BLOCKED}
-        return self.unattended and (not awaits_decision or bool(self.stranded_nodes))
+        return self.unattended and (not awaits_decision or self.is_rebuilding or bool(self.stranded_nodes))
 
     @cached_property
     def stranded_nodes(self) -> tuple[str, ...]:

@@ -32,6 +32,7 @@ class ActionKind(StrEnum):
     RESUME_PATH = auto()
     REBUILD_FOR_PATH = auto()
     REBUILD_INDICES = auto()
+    STOP_REBUILD = auto()
     START_NODES = auto()
     TAKE_SNAPSHOT = auto()
     ENABLE_ALLOCATION = auto()

@@ -9,7 +9,16 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model.cluster_objects import format_object_kind
 from shardlift.model.restore import IndexRestore
 
-_NOT_OBJECTS = ("lifecycle_suspension", "ism_assignment", "backing_index", "allocation_filter", "dependency_check")
+_NOT_OBJECTS = (
+    "lifecycle_suspension",
+    "ism_assignment",
+    "ilm_step",
+    "write_block",
+    "backing_index",
+    "allocation_filter",
+    "dependency_check",
+)
+_NO_ROLLOVER = " It is a write index, so its series no longer rolls over."
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,11 +92,22 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
         )
         yield f"{subject}: {missing[0]['reason']}", remedy
     for obj in report.get("suspended", ()):
+        outcome = "would have deleted within a day"
+        if conditions := obj.get("conditions"):
+            outcome = f"could have deleted within a day, depending on {format_names(conditions)}"
         problem = (
-            f"Suspended the policy {quote_name(obj['policy'])} for {quote_name(obj['index'])}, "
-            "which it would have deleted."
+            f"Suspended the policy {quote_name(obj['policy'])} for {quote_name(obj['index'])}, which it {outcome}."
         )
-        yield problem, f"To resume it, send {obj['resume']}"
+        yield problem + _NO_ROLLOVER * obj.get("is_write_index", False), "To resume it, send " + obj["resume"]
+    unmanaged: dict[tuple[str, str, bool], list[str]] = {}
+    for obj in report.get("unmanaged", ()):
+        unmanaged.setdefault((obj["policy"], obj["reason"], obj["is_write_index"]), []).append(quote_name(obj["index"]))
+    for (policy, reason, is_write_index), names in unmanaged.items():
+        problem = f"{format_names(names)} cannot continue the ISM policy {quote_name(policy)}: {reason}."
+        yield (
+            problem + _NO_ROLLOVER * is_write_index,
+            "No policy deletes such an index. Attach one, or delete it later.",
+        )
     for warning in report.get("warnings", ()):
         yield warning[0].upper() + warning[1:], ""
 

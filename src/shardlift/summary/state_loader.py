@@ -5,11 +5,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from shardlift.admission.checks.observation import add_policy_status
 from shardlift.errors import ShardliftError
 from shardlift.model import (
     Cluster,
     ClusterSettings,
     ClusterStatus,
+    Finding,
     Image,
     Observation,
     Task,
@@ -18,7 +20,9 @@ from shardlift.model import (
     UpgradePathStatus,
 )
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
+from shardlift.model.job import Job, JobStatus
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
+from shardlift.planning.policy_findings import iter_policy_findings
 from shardlift.planning.restore_points import SnapshotInventory
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
 from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
@@ -67,7 +71,7 @@ async def load_cluster_states(
     A cluster that has not responded yet has an unknown state.
     """
     tasks = await service.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
-    paths = await service.upgrade_paths.list_running()
+    paths, rebuilds = await service.upgrade_paths.list_running(), await service.reindexing.list_running()
     releases = _ReleaseCache(service)
     await asyncio.gather(
         *(_poll_cluster_if_stale(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters)
@@ -78,10 +82,7 @@ async def load_cluster_states(
         for cluster in clusters
     ]
     states = [
-        replace(cluster_state, path=paths[cluster_state.cluster.id])
-        if cluster_state.cluster.id in paths
-        else cluster_state
-        for cluster_state in states
+        replace(state, path=paths.get(state.cluster.id), rebuild=rebuilds.get(state.cluster.id)) for state in states
     ]
     return [await _mark_if_unattended(service, cluster_state) for cluster_state in states]
 
@@ -114,10 +115,14 @@ async def load_cluster_state(
         path = next((candidate for candidate in paths if candidate.status is UpgradePathStatus.RUNNING), None)
     else:
         path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
+    rebuild = await _find_recent_rebuild(service, cluster, newest) if task is None else None
     task = task if superseded else newest
     await _poll_cluster_if_stale(service, cluster, newest, fresh_s, wait_for_reading=wait_for_reading)
     state = replace(
-        _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
+        _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task),
+        path=path,
+        superseded=superseded,
+        rebuild=rebuild,
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
     if state.can_approve and (details := await fetch_cluster_details(service, state, SNAPSHOTS_TIMEOUT_S)):
@@ -133,6 +138,13 @@ async def load_cluster_state(
         with suppress(ShardliftError):  # without the key, the summary reports that the cluster cannot be queried
             state = replace(state, units=service.adoption.get_systemd_units(cluster))
     return state if task is None else replace(state, series=await load_series(service.store.database, task.id))
+
+
+async def _find_recent_rebuild(service: Service, cluster: Cluster, task: Task | None) -> Job | None:
+    job = await service.reindexing.find_latest(cluster)
+    if job is None or job.status is JobStatus.RUNNING or task is None:
+        return job
+    return job if job.created_at >= task.created_at else None
 
 
 async def attach_recovery_task(service: Service, cluster_state: ClusterState) -> ClusterState:
@@ -264,6 +276,20 @@ async def fetch_cluster_details(
     master = await fetch_elected_master(service, cluster_state) if cluster_state.phase is Phase.APPROVAL else None
     key = "survey", cluster_state.cluster.id, hash((members, master, cluster_state.cluster.upgrade_periods))
     return await service.monitor.fetch_cached(key, query_details, fresh_s, timeout_s)
+
+
+async def add_policy_findings(service: Service, state: ClusterState) -> ClusterState:
+    """Add what is wrong with the lifecycle policies, through a cache. A slow repository cannot delay this."""
+
+    async def query_findings(_last: tuple[Finding, ...] | None) -> tuple[Finding, ...]:
+        async with service.backend.open_engine(state.cluster) as engine:
+            return tuple(iter_policy_findings(await add_policy_status(engine, await engine.observe())))
+
+    if state.reading.health is None:
+        return state
+    key = "policies", state.cluster.id, hash(frozenset(node.ephemeral_id for node in state.reading.nodes))
+    findings = await service.monitor.fetch_cached(key, query_findings, STALE_S / 2, SNAPSHOTS_TIMEOUT_S)
+    return replace(state, policy_findings=findings or ())
 
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

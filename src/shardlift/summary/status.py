@@ -72,7 +72,9 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
         )
         clients = describe_client_impact(cluster_state)
         is_healthy = health.status is Health.GREEN and not reading.flood_stage_nodes and cluster_state.is_idle
-        if not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):
+        if cluster_state.is_rebuilding and cluster_state.problem is None:
+            yield Fact("clients", "an index rejects writes while it is being copied")
+        elif not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
     elif cluster_state.is_serving_without_data:
         yield from (

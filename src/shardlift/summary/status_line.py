@@ -9,6 +9,7 @@ from shardlift.summary.connection_summary import CONNECTION_LABELS
 from shardlift.summary.failure import get_short_failure_cause
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
+from shardlift.summary.rebuild_summary import describe_rebuild_progress
 from shardlift.summary.rollback_data import describe_rollback_data
 from shardlift.summary.task_phases.active import describe_remaining_downtime, estimate_remaining_s
 from shardlift.summary.task_phases.waiting import list_closed_gates
@@ -23,6 +24,7 @@ from shardlift.summary.wording import (
     format_time_estimate,
     format_time_phrase,
     text,
+    to_sentence,
 )
 
 
@@ -34,6 +36,8 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
     if cluster_state.is_interrupted:
         noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)
+    if cluster_state.rebuild is not None and cluster_state.is_rebuilding and cluster_state.problem is None:
+        return "", as_message(to_sentence(describe_rebuild_progress(cluster_state.rebuild)).removesuffix("."))
     if cluster_state.is_idle and cluster_state.problem is None and (held := cluster_state.held_canary):
         return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
     if cluster_state.is_idle and cluster_state.problem is None and cluster_state.unrotated_repositories:

@@ -24,10 +24,11 @@ from shardlift.summary.kibana import add_kibana_reminder
 from shardlift.summary.leftovers import add_leftover_settings_step
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
-from shardlift.summary.policies import add_idle_policies
+from shardlift.summary.policies import add_idle_policies, add_policy_steps
+from shardlift.summary.rebuild_summary import add_rebuild
 from shardlift.summary.recovery_options import describe_point_of_no_return
 from shardlift.summary.rollback_data import list_rollback_options
-from shardlift.summary.state_loader import attach_recovery_task, find_target_image
+from shardlift.summary.state_loader import add_policy_findings, attach_recovery_task, find_target_image
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
 from shardlift.summary.unrotated import add_rotation_step
@@ -53,6 +54,8 @@ async def summarize_cluster(
     )
     summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
     summary = add_leftover_settings_step(summary, cluster_state)
+    summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
+    summary = _add_rebuild(service, summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -75,15 +78,24 @@ async def summarize_task_or_upgrade_path(
     if not cluster_state.superseded:
         summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
     summary = add_idle_policies(add_leftover_settings_step(summary, cluster_state), cluster_state)
+    if cluster_state.can_approve:
+        summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
     summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
-    if cluster_state.is_interrupted:
+    if cluster_state.is_interrupted and not cluster_state.is_rebuilding:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)
-    elif cluster_state.unattended:
+    elif cluster_state.unattended and not cluster_state.is_rebuilding:
         noun, _ = describe_unattended_task(cluster_state)
         summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
+    summary = _add_rebuild(service, summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
+
+
+def _add_rebuild(service: Service, summary: Summary, state: ClusterState, *, may_act: bool) -> Summary:
+    image_id = state.rebuild.request.image if state.rebuild and state.unattended else ""
+    target = find_target_image(service, state.cluster, image_id) if image_id else None
+    return add_rebuild(summary, state, target, may_act=may_act)
 
 
 def _add_connection_steps(summary: Summary, cluster_state: ClusterState) -> Summary:

@@ -23,6 +23,7 @@ def describe_unattended_task(cluster_state: ClusterState) -> tuple[str, str]:
     task = cluster_state.task
     down = (*cluster_state.stranded_nodes, *cluster_state.down_nodes)
     noun = NOUNS[task.kind] if task is not None and task.status is TaskStatus.RUNNING else "upgrade"
+    noun = "rebuild" if cluster_state.is_rebuilding else noun
     return noun, text("{} down", format_nodes_with_verb(down)) if down else ""
 
 

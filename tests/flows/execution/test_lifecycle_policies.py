@@ -14,6 +14,7 @@ from shardlift.simulator.force_merges import find_merging_nodes, start_force_mer
 from shardlift.simulator.policy_steps import ILM_PIN
 from shardlift.summary.state_loader import load_cluster_state
 from shardlift.summary.summaries import summarize_cluster
+from tests.support.clusters.ism import manage_with_ism, pin_with_ism
 from tests.support.clusters.worlds import SimulationLab, trigger_once
 
 VIRTUAL_TIME = True
@@ -129,10 +130,10 @@ async def test_check_warns_about_a_shrink_that_has_failed(lab: SimulationLab, wo
 @pytest.mark.slow
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.SURGE])
 async def test_first_node_waits_for_every_shrink_of_ism(lab: SimulationLab, strategy: Strategy) -> None:
-    lifecycle.manage_with_ism(lab.world, "index-1", "none")
+    manage_with_ism(lab.world, "index-1")
     lab.world.create_index(IndexSpec("logs", 2, 1, MIB))
     task = await lab.submit_upgrade(strategy)
-    lifecycle.pin_for_shrink(lab.world, "logs", task.total[2], is_ism=True)
+    pin_with_ism(lab.world, "logs", task.total[2])
     start_policies_after(lab, 900)
     await lab.finish_upgrade(task)
     assert ("logs", "warm", "shrink") in lab.world.surroundings.actions
@@ -170,12 +171,12 @@ async def test_lost_responses_do_not_restart_the_wait_for_a_merge(lab: Simulatio
 
 async def upgrade_with_late_ism_pin(lab: SimulationLab, position: int) -> Task:
     """Let ISM pin an index while the first node is down, so that it is idle before it can shrink it."""
-    lifecycle.manage_with_ism(lab.world, "index-1", "none")
+    manage_with_ism(lab.world, "index-1")
     lab.world.create_index(IndexSpec("logs", 1, 2, MIB))
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
 
     def pin() -> None:
-        lifecycle.pin_for_shrink(lab.world, "logs", task.total[position], is_ism=True)
+        pin_with_ism(lab.world, "logs", task.total[position])
 
     return await lab.run_tasks(trigger_once(StepEvent("acted", task.total[0], SubStep.NODE_SHUTDOWN), pin))
 
@@ -225,13 +226,13 @@ async def test_rejoin_does_not_wait_for_an_unrelated_move(lab: SimulationLab) ->
 
 
 async def test_check_warns_that_ism_will_be_idle(lab: SimulationLab, wording) -> None:
-    lifecycle.manage_with_ism(lab.world, "index-1", "none")
+    manage_with_ism(lab.world, "index-1")
     (finding,) = (finding for finding in (await check(lab)).findings if finding.rule == "policies_keep_running")
     assert (finding.severity, str(finding)) == (Severity.WARN, wording)
 
 
 async def test_waiting_canary_reports_how_long_ism_has_been_idle(lab: SimulationLab) -> None:
-    lifecycle.manage_with_ism(lab.world, "index-1", "none")
+    manage_with_ism(lab.world, "index-1")
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(canary=True))
     async with lab.run_tasks_in_background():
         await lab.wait_until_blocked(task, WaitKind.APPROVAL)

@@ -1,6 +1,7 @@
 """Tests for jobs that rebuild system indices, with crashes, aborts and plugins that write during the gap."""
 
 import asyncio
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -77,7 +78,7 @@ class Site:
 
     async def assert_complete(self, version: Version, sources: dict = SOURCES) -> None:
         name = self.index.name
-        assert {key: document.source for key, document in self.state.documents[name].items()} == sources
+        assert {key: json.loads(document.source) for key, document in self.state.documents[name].items()} == sources
         assert list(self.lab.world.indices) == [name]
         index = self.lab.world.indices[name]
         settings = {key: value for key, value in index.settings.items() if key != "index.creation_date"}

@@ -380,7 +380,7 @@ async def test_saved_system_index_can_be_decrypted(commit: str, fast_home: Path)
             journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
             (page,) = (await journal.load_state(".kibana_1")).pages
             (document,) = await journal.load_page(".kibana_1", page)
-    assert (document.id, document.source) == ("config", {"theme": "dark"})
+    assert (document.id, document.source) == ("config", '{"theme": "dark"}')
 
 
 @pytest.mark.parametrize("commit", WITH_CLAIMS)

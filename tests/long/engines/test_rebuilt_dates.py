@@ -16,7 +16,7 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.service.clusters.url_check import check_cluster_by_url
 from tests.support.engine.cluster import LocalEngineCluster, clone_images_dir, log_progress, run_real_cluster
 from tests.support.engine.managed_cluster import ManagedCluster, manage_cluster
-from tests.support.engine.reindex_module import install_reindex_module
+from tests.support.engine.modules import install_reindex_module
 from tests.support.planning.joda_formats import EXACT
 from tests.support.remedies.remedy_parser import parse_remedy_options
 

@@ -20,7 +20,7 @@ from shardlift.reindex.rebuilder import IndexRebuilder
 from tests.support.clusters.rebuilds import OWNER
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
-from tests.support.engine.reindex_module import prepare_images_with_reindex
+from tests.support.engine.modules import prepare_images_with_reindex
 
 DOCUMENTS = 3_000
 INDEX_DEFINITION = {

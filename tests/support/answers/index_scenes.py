@@ -1,6 +1,7 @@
 """Test scenarios for index rebuilds."""
 
 import asyncio
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +12,7 @@ from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.model.reindexing import DocumentKey
+from shardlift.model.reindexing import DocumentKey, WordProbe
 from shardlift.planning.reindex.index_conversion import (
     INSPECTED_MAPPING_PATHS,
     iter_unconvertible_parts,
@@ -176,6 +177,24 @@ async def scene_indexed_values(stage: SceneContext) -> None:
     }
     counted = (("_ignored", None), ("day", None), ("loans.due", "loans"))
     assert [await indices.count_with_field("books", *field) for field in counted] == [1, 2, 2]
+    probes = [WordProbe("title", None, ("Emma", "Dune")), WordProbe("title", None, ("Dune",))]
+    assert await indices.count_word_matches("books", sample, probes) == [1, 0]
+
+
+async def scene_sources(stage: SceneContext) -> None:
+    """List the documents of an index and of a shard, and read their sources by ID."""
+    if not stage.facts.is_at_least("7.0.0"):
+        return
+    indices = stage.admin.indices
+    await stage.create_index("books", {"number_of_shards": 1})
+    await stage.send_request("PUT books/_doc/1", {"price": 1.5})
+    await stage.send_request("PUT books/_doc/2?routing=r&refresh=true", {"pages": 2})
+    documents = [DocumentKey("1"), DocumentKey("2", "r")]
+    assert await indices.list_documents("books", 1) == documents
+    assert await indices.sample_shard("books", 0, 1, is_random=False) == documents[:1]
+    assert sorted(await indices.sample_shard("books", 0, 5, is_random=True)) == documents
+    *sources, missing = await indices.fetch_sources("books", [*documents, DocumentKey("3")])
+    assert ([json.loads(source or "") for source in sources], missing) == ([{"price": 1.5}, {"pages": 2}], None)
 
 
 async def scene_read_filters(stage: SceneContext) -> None:

@@ -18,7 +18,7 @@ from tests.support.answers.recording import ADMIN, COMPARER, MANAGER, READER, RE
 from tests.support.answers.scene_context import RecordingCluster
 from tests.support.engine import secured
 from tests.support.engine.cluster import LocalEngineCluster, run_real_cluster
-from tests.support.engine.reindex_module import install_reindex_module
+from tests.support.engine.modules import install_reindex_module
 from tests.support.engine.repositories import add_private_directory
 from tests.support.fake_hosts.certificates import make_client_ssl_context
 
@@ -32,9 +32,9 @@ _EXTRA_ACCOUNTS = {
     COMPARER: ("comparer", "The-last-horse-8"),
 }
 _CREDENTIALS = {ADMIN: secured.ADMIN, READER: secured.UPGRADE_ACCOUNT, **_EXTRA_ACCOUNTS}
-# Without tombstones, the files of a deleted index become a dangling index.
+# Without its tombstone, the files of a deleted index become a dangling index.
 _SETTINGS = """
-cluster.indices.tombstones.size: 0
+cluster.indices.tombstones.size: 1
 cluster.routing.allocation.awareness.attributes: rack
 indices.recovery.max_bytes_per_sec: 50mb
 """

@@ -100,7 +100,7 @@ async def scene_restore_without_filter(stage: SceneContext) -> None:
     await restores.start_restore(RestoreSpec("own", "all", ("picky",)))
     await stage.wait_until("_cluster/state/routing_table/picky", lambda state: "deciders_no" in str(state))
     before = (await restores.fetch_placement_settings())["picky"]
-    await stage.manager.restores.set_closed("picky", closed=True)
+    await stage.manager.restores.set_closed(["picky"], closed=True)
     await restores.start_restore(RestoreSpec("own", "all", ("picky",), ignored_settings=tuple(_NOWHERE)))
     await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
     after = (await restores.fetch_placement_settings())["picky"]
@@ -286,10 +286,13 @@ async def scene_replacing_restore(stage: SceneContext) -> None:
         await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     await engine.delete_snapshot("own", "unused")
     contents = await engine.restores.fetch_contents("own", "safety")
-    await engine.indices.put_settings("books", {"index.refresh_interval": "9s"})
+    await engine.restores.put_settings(["books"], {"index.refresh_interval": "9s"})
+    await stage.create_index("gone", {})
+    await stage.send_request("DELETE gone")
+    assert "gone" in await stage.reader.restores.fetch_deletion_times()
     kinds = []
     for closed in (True, False, True):
-        await engine.restores.set_closed("books", closed=closed)
+        await engine.restores.set_closed(["books"], closed=closed)
         await stage.wait_until_stable()
         kinds.append((await engine.restores.list_names())["books"])
     await engine.restores.start_restore(RestoreSpec("own", "all", ("books",)))

@@ -26,6 +26,7 @@ UNGRANTED_CALLS = {
             "calls.build_get_task_call",
             "calls.build_reindex_slices_call",
         ),
+        *("sources.build_shard_sample_call", "sources.build_get_sources_call"),
         *("calls.build_rethrottle_call", "calls.build_cancel_task_call"),
         *("calls.build_open_scroll_call", "calls.build_next_scroll_page_call", "calls.build_bulk_call"),
         *(
@@ -37,7 +38,6 @@ UNGRANTED_CALLS = {
     "`reindex --system-indices`": {
         "system_indices.FLUSH_SECURITY_CACHE",
         "system_indices.SECURITY_HEALTH",
-        "system_indices.build_multi_get_call",
         "system_indices.build_create_documents_call",
         "system_indices.build_create_index_with_aliases_call",
     },

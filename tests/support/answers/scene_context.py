@@ -189,6 +189,8 @@ class _LiveContext(SceneContext):
         for directory in dirs:
             _copy_directory(directory, f"{directory.parent}.kept")
         await self.send_request(f"DELETE {index}")
+        await self.create_index("displacer", {})
+        await self.send_request("DELETE displacer")  # the graveyard holds one tombstone
         await self.wait_until("_cluster/health", lambda _: not any(directory.exists() for directory in dirs))
         for directory in dirs:
             shutil.move(f"{directory.parent}.kept", directory)

@@ -39,9 +39,12 @@ async def scene_system_indices(stage: SceneContext) -> None:
         await api.create_with_aliases(second := replace(index, name=".second"))
     await api.create_with_aliases(demote_write_aliases(second, refusal.value.message))
 
-    valid, invalid = IndexDocument("valid", {"page": 1}, "team"), IndexDocument("invalid", {"page": "secret"})
+    valid, invalid = (
+        IndexDocument("valid", '{"page": 1,\n"n": 2}', "team"),
+        IndexDocument("invalid", '{"page": "secret"}'),
+    )
     assert await api.create_documents(_INDEX, [valid, invalid]) == {"invalid": "mapper_parsing_exception"}
-    assert await api.create_documents(_INDEX, [replace(valid, source={"page": 2})]) == {}
+    assert await api.create_documents(_INDEX, [replace(valid, source='{"page": 2}')]) == {}
     assert await api.create_documents(_INDEX, [replace(valid, version=7)], keeps_versions=True) == {}
     await stage.admin.indices.flush(_INDEX)
     assert await stage.admin.indices.count(_INDEX) == 1

@@ -28,7 +28,7 @@ _ROUTES = {
         GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
         GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
-        GET A/clusters/{cluster}/restores; GET A/clusters/{cluster}/upgrade
+        GET A/clusters/{cluster}/restores; GET A/clusters/{cluster}/upgrade; GET A/clusters/{cluster}/reindex
         GET A/clusters/{cluster}/comparisons/{comparison}; GET A/clusters/{cluster}/comparisons/{comparison}/report
         GET /clusters/{name}/comparisons/{comparison}; GET /live/clusters/{name}/comparisons/{comparison}
         GET /clusters/{name}/comparisons/{comparison}/report
@@ -59,7 +59,7 @@ _ROUTES = {
         POST A/clusters/{cluster}/replace; POST A/clusters/{cluster}/replace/checks
         POST A/clusters/{cluster}/restart; POST A/clusters/{cluster}/restart/checks
         POST A/tasks/{task_id}/retry; POST A/tasks/{task_id}/pause; POST A/tasks/{task_id}/resume
-        POST A/tasks/{task_id}/reject
+        POST A/tasks/{task_id}/reject; POST A/clusters/{cluster}/reindex/abort; POST /clusters/{name}/rebuild/stop
         GET /tasks/{task_id}/approve; POST /tasks/{task_id}/do/approve
         POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
         POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}

@@ -5,6 +5,7 @@ Its errors follow the responses in the `system_indices` scene and in long/engine
 
 import asyncio
 import itertools
+import json
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -49,7 +50,9 @@ class DocumentIndices(SimIndices):
     async def add_index(self, body: IndexBody, sources: Mapping[str, Any], version: Version | None = None) -> None:
         """Create an index as a plugin would. `version` overrides its creation version."""
         await self.create_with_aliases(body)
-        await self.create_documents(body.name, [IndexDocument(*item) for item in sources.items()])
+        await self.create_documents(
+            body.name, [IndexDocument(key, json.dumps(source)) for key, source in sources.items()]
+        )
         async with self._calls.read("read_index", body.name) as world:
             world.indices[body.name].created_on = version or world.indices[body.name].created_on
 

@@ -13,6 +13,7 @@ import org.elasticsearch.action.support.master.AcknowledgedResponse;
 import org.elasticsearch.action.support.master.AcknowledgedTransportMasterNodeAction;
 import org.elasticsearch.client.internal.node.NodeClient;
 import org.elasticsearch.cluster.ClusterState;
+import org.elasticsearch.cluster.ClusterStateUpdateTask;
 import org.elasticsearch.cluster.block.ClusterBlockException;
 import org.elasticsearch.cluster.block.ClusterBlockLevel;
 import org.elasticsearch.cluster.metadata.IndexNameExpressionResolver;
@@ -34,6 +35,7 @@ import org.elasticsearch.transport.TransportService;
  * The two data stream endpoints that a rebuild needs, for Elasticsearch 8.19. The test archive lacks their module.
  *
  * The server's own service validates and applies each change. A GET returns only the name and the backing indices.
+ * For cleaning up, `POST _data_stream/_dissolve` on the master turns all backing indices into ordinary ones.
  */
 public class DataStreamEndpoints extends Plugin implements ActionPlugin {
     private ClusterService cluster;
@@ -68,7 +70,8 @@ public class DataStreamEndpoints extends Plugin implements ActionPlugin {
         public List<Route> routes() {
             return List.of(
                 new Route(RestRequest.Method.GET, "/_data_stream/{name}"),
-                new Route(RestRequest.Method.POST, "/_data_stream/_modify")
+                new Route(RestRequest.Method.POST, "/_data_stream/_modify"),
+                new Route(RestRequest.Method.POST, "/_data_stream/_dissolve")
             );
         }
 
@@ -78,6 +81,9 @@ public class DataStreamEndpoints extends Plugin implements ActionPlugin {
             if (http.method() == RestRequest.Method.GET) {
                 String name = http.param("name");
                 return channel -> channel.sendResponse(new RestResponse(RestStatus.OK, channel.newBuilder().map(read(name))));
+            }
+            if (http.path().endsWith("_dissolve")) {
+                return channel -> cluster.submitUnbatchedStateUpdateTask("dissolve", new Dissolve(channel));
             }
             try (var body = http.contentParser()) {
                 var change = Request.PARSER.parse(body, list -> new Request(masterTimeout, RestUtils.getAckTimeout(http), list));
@@ -92,6 +98,29 @@ public class DataStreamEndpoints extends Plugin implements ActionPlugin {
             }
             var indices = stream.getIndices().stream().map(at -> Map.of("index_name", at.getName(), "index_uuid", at.getUUID()));
             return Map.of("data_streams", List.of(Map.of("name", name, "indices", indices.toList())));
+        }
+    }
+
+    private static class Dissolve extends ClusterStateUpdateTask {
+        private final ActionListener<AcknowledgedResponse> done;
+
+        Dissolve(RestChannel channel) {
+            done = new RestToXContentListener<>(channel);
+        }
+
+        @Override
+        public ClusterState execute(ClusterState state) {
+            return state.copyAndUpdateMetadata(metadata -> metadata.dataStreams(Map.of(), Map.of()));
+        }
+
+        @Override
+        public void clusterStateProcessed(ClusterState before, ClusterState after) {
+            done.onResponse(AcknowledgedResponse.TRUE);
+        }
+
+        @Override
+        public void onFailure(Exception error) {
+            done.onFailure(error);
         }
     }
 

@@ -150,6 +150,7 @@ def compile_plugin(plugin: Path, java: Path, source: Path, description: str) -> 
     The Eclipse compiler is a single JAR that runs on the engine's own Java, so no JDK is needed.
     """
     engine, compiler = plugin.parents[1], fetch_maven_artifact("org.eclipse.jdt", "ecj", "3.42.0", "jar")
+    version = next(engine.glob("lib/elasticsearch-[0-9]*.jar")).stem.removeprefix("elasticsearch-")
     libraries = ":".join(map(str, (engine / "lib").glob("*.jar")))
     subprocess.run(
         [java / "bin/java", "-XX:TieredStopAtLevel=1", "-jar", compiler, "-17", "-proc:none", "-nowarn",
@@ -160,8 +161,8 @@ def compile_plugin(plugin: Path, java: Path, source: Path, description: str) -> 
     (plugin / f"{plugin.name}.zip").rename(plugin / f"{plugin.name}.jar")
     shutil.rmtree(plugin / "classes")
     (plugin / "plugin-descriptor.properties").write_text(
-        f"name={plugin.name}\ndescription={description}\nversion={engine.name}\n"
-        f"elasticsearch.version={engine.name}\njava.version=17\nclassname={source.stem}\n"
+        f"name={plugin.name}\ndescription={description}\nversion={version}\n"
+        f"elasticsearch.version={version}\njava.version=17\nclassname={source.stem}\n"
     )
     return plugin
 

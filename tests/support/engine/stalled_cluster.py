@@ -20,7 +20,7 @@ from tests.support import needs
 from tests.support.cli_process import ShardliftProcess
 from tests.support.engine import secured
 from tests.support.engine.cluster import create_engine_state_dir, log_progress
-from tests.support.engine.reindex_module import install_reindex_module
+from tests.support.engine.modules import install_data_streams, install_reindex_module
 from tests.support.engine.secured import SecuredNode
 from tests.support.engine.stalling_relay import (
     NODE_PORT,
@@ -40,7 +40,7 @@ INDEX, ALIAS, SYSTEM_INDEX, DATA_STREAM = "orders", "sales", ".kibana_1", "event
 REINDEX = ("reindex", "shop", "--for", "opensearch:3.4.0", "--yes", "--no-snapshot")
 DOCUMENTS = {str(number): {"@timestamp": "2024-01-01", "total": number} for number in range(2500)}
 _PREDECESSORS = {OPENSEARCH: "opensearch:1.3.20", ELASTICSEARCH: "elasticsearch:7.17.29"}
-_PLUGINS = {ELASTICSEARCH: "DataStreamEndpoints.java", _PREDECESSORS[ELASTICSEARCH]: "DataStreamTimestamp.java"}
+
 _WAIT_TIMEOUT_S, _COMMAND_TIMEOUT_S = 300, 1000
 
 
@@ -233,9 +233,7 @@ def _run_nodes(
     engine = unpack_unsecured_engine(reference, directory)
     if reference == OPENSEARCH:  # on Elasticsearch, Shardlift copies the documents itself, so both ways are tested
         install_reindex_module(engine, reference)
-    if reference in _PLUGINS:
-        source = Path(__file__).with_name(_PLUGINS[reference])
-        secured.compile_plugin(engine / "plugins" / "data-streams", engine / "jdk", source, "data streams")
+    install_data_streams(engine, reference)
     nodes = [
         SecuredNode(f"node-{number}", address, directory / f"node-{number}")
         for number, (address, _, _) in enumerate(allocate_endpoints(directory, len(settings), frozenset()), 1)

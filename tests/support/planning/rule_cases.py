@@ -28,7 +28,7 @@ from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
-from shardlift.model.lifecycle import PolicyStatus
+from shardlift.model.lifecycle import PolicyError, PolicyStatus
 from shardlift.model.readiness import DataMount
 from shardlift.planning.lifecycle_work import ILM_PIN
 from shardlift.planning.rules.rule_input import RuleInput, predicts_harm
@@ -202,6 +202,7 @@ BLOCKS: dict[str, RuleInput] = {
 WARNS: dict[str, RuleInput] = {
     "dead_node_is_down": make_rule_input(IN_PLACE, discards_data=True, selected_nodes=frozenset(NAMES[:1])),
     "no_pinned_indices": make_rule_input(delayed_indices={"books": ILM_PIN}),
+    "no_failed_policies": make_rule_input(policies=PolicyStatus(errors=(PolicyError("books", "rollover"),))),
     "policies_keep_running": make_rule_input(policies=PolicyStatus(uses_ism=True)),
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "no_deprecated_requests": make_rule_input(

@@ -1,6 +1,8 @@
 """Generates old indices with their surroundings from a seed, as the requests that create them."""
 
+import json
 import random
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -8,6 +10,12 @@ Request = tuple[str, str, Any]
 
 TENANTS = ("a", "b", "c")
 TITLES = ("The Quick-Brown Fox", "quick thinking", "A brown BAG of the fox", "Zoë's 2nd book")
+# A float or a 64-bit integer cannot hold these as they are written. `encode_json` sends them as numbers.
+_AMOUNTS = ("#1234.123456789012345678", "#12345678901234567890123", "#1.10", "#1E+2", "#-0.0", "#7")
+_PIPELINE = {
+    "response_processors": [{"rename_field": {"field": "title", "target_field": "name", "ignore_missing": True}}]
+}
+_PIPELINE_SETTINGS = {"index.search.default_pipeline": "renaming"}
 _ANALYZERS = {"pairs": {"tokenizer": "standard", "filter": ["lowercase", "shingle"]}}
 _NORMALIZED = {"type": "keyword", "normalizer": "lower"}
 _FIELDS: dict[str, list[dict[str, Any]]] = {
@@ -61,6 +69,7 @@ class Family:
     `aliases`: the other names that it searches.
     `documents`: the index, routing and version of each document that exists, by ID.
     `rollover_body`: what the cron job sends if no template defines the series.
+    `generations`: the number of backing indices of a data stream. The application does not know their names.
     """
 
     stem: str
@@ -72,17 +81,32 @@ class Family:
     aliases: list[str] = field(default_factory=list)
     documents: dict[str, tuple[str, str, int]] = field(default_factory=dict)
     rollover_body: dict[str, Any] = field(default_factory=dict)
+    generations: int = 0
+
+
+@dataclass(frozen=True)
+class Features:
+    """What the test archives of two releases support. That of Elasticsearch 6.8 lacks the module for normalizers."""
+
+    normalizers: bool = False
+    data_streams: bool = False
+    search_pipelines: bool = False
 
 
 @dataclass
 class History:
-    """`templates` exist from the start, `requests` go to the old version, and `newer_templates` to the new one."""
+    """`templates` exist from the start, `requests` go to the old version, and `newer_requests` to the new one."""
 
-    has_normalizers: bool = False
+    features: Features = field(default_factory=Features)
     families: list[Family] = field(default_factory=list)
     templates: list[Request] = field(default_factory=list)
     requests: list[Request] = field(default_factory=list)
-    newer_templates: list[Request] = field(default_factory=list)
+    newer_requests: list[Request] = field(default_factory=list)
+
+
+def encode_json(value: object) -> str:
+    """Encode a value. A string that starts with `#` becomes a number with that text."""
+    return re.sub(r'"#([-+.\dE]+)"', r"\1", json.dumps(value))
 
 
 def make_document(rng: random.Random, key: str, tenant: str) -> dict[str, Any]:
@@ -92,16 +116,17 @@ def make_document(rng: random.Random, key: str, tenant: str) -> dict[str, Any]:
         "title": rng.choice(TITLES),
         "code": rng.choice(("Ab-1", "ab-1", "XY", None)),
         "at": f"2021-0{rng.randint(1, 9)}-1{rng.randint(0, 9)}",
+        "@timestamp": "2021-03-01",
         "price": rng.randint(1, 9),
+        "amount": rng.choice(_AMOUNTS),
         "items": [{"sku": sku} for sku in rng.sample("stuv", rng.randint(0, 2))],
         "client": f"10.0.0.{rng.randint(1, 3)}",
     }
 
 
-def generate_history(seed: int, *, has_normalizers: bool) -> History:
-    """Generate the history of a seed. The test archive of Elasticsearch 6.8 lacks the module for normalizers."""
+def generate_history(seed: int, features: Features) -> History:
     rng = random.Random(seed)
-    history = History(has_normalizers)
+    history = History(features)
     if rng.random() < 0.25:
         body = rng.choice((_ORDINARY, _INTRUSIVE[0], _INTRUSIVE[3]))
         history.templates.append(("PUT", "_template/older", {"index_patterns": ["*"], "order": 0, **body}))
@@ -109,10 +134,41 @@ def generate_history(seed: int, *, has_normalizers: bool) -> History:
         family = Family(stem, rng.random() < 0.4, rng.random() < 0.4, rng.random() < 0.5)
         (_add_series if family.is_series else _add_index)(rng, history, family)
         history.families.append(family)
-    for number in range(rng.choice((0, 1, 1, 2))):
-        history.newer_templates.append(_generate_newer_template(rng, history, f"newer-{number}", priority=number))
-    history.newer_templates.sort(key=lambda request: request[1], reverse=True)  # 8 refuses a shadowed legacy template
+    count = rng.choice((0, 1, 1, 2))
+    newer = [_generate_newer_template(rng, history, f"newer-{number}", priority=number) for number in range(count)]
+    history.newer_requests += sorted(newer, key=lambda request: request[1], reverse=True)  # 8 refuses a shadowed one
+    if features.search_pipelines and rng.random() < 0.3:
+        _add_search_pipeline(rng, history)
+    if features.data_streams and rng.random() < 0.3:
+        _add_data_stream(rng, history, f"events{seed}x")  # the test archive of 7.17 cannot delete it
     return history
+
+
+def _add_search_pipeline(rng: random.Random, history: History) -> None:
+    """Let a pipeline rewrite the search results of an old index, or of the indices that are created later."""
+    history.newer_requests.insert(0, ("PUT", "_search/pipeline/renaming", _PIPELINE))
+    if rng.random() < 0.6:
+        name = rng.choice(rng.choice(history.families).names)
+        history.newer_requests.append(("PUT", f"{name}/_settings", _PIPELINE_SETTINGS))
+    else:
+        template = {"index_patterns": ["*"], "order": 0, "settings": _PIPELINE_SETTINGS}
+        history.newer_requests.append(("PUT", "_template/piped", template))
+
+
+def _add_data_stream(rng: random.Random, history: History, name: str) -> None:
+    family = Family(name, is_series=True, is_routed=False, is_versioned=False, writer=name)
+    definition = _generate_definition(rng, history, family)
+    body = {"index_patterns": [name], "data_stream": {}, "priority": 100, "template": definition}
+    history.requests.append(template := ("PUT", f"_index_template/{name}", body))
+    history.newer_requests.append(template)
+    family.generations = rng.randint(1, 3)
+    for generation in range(family.generations):
+        if generation:
+            history.requests.append(("POST", f"{name}/_rollover", None))
+        keys = [f"{name}.{generation}.{number}" for number in range(rng.choice((5, 20)))]
+        lines = [line for key in keys for line in ({"create": {"_id": key}}, make_document(rng, key, "a"))]
+        history.requests.append(("POST", f"{name}/_bulk", lines))
+    history.families.append(family)
 
 
 def _generate_definition(rng: random.Random, history: History, family: Family) -> dict[str, Any]:
@@ -122,11 +178,12 @@ def _generate_definition(rng: random.Random, history: History, family: Family) -
         settings |= more
     dynamic = rng.choice((None, None, False, "strict"))
     fields = {name: rng.choice(kinds) for name, kinds in _FIELDS.items() if dynamic == "strict" or rng.random() < 0.8}
-    if fields.get("code") == _NORMALIZED and history.has_normalizers:
+    if fields.get("code") == _NORMALIZED and history.features.normalizers:
         settings["analysis.normalizer.lower.filter"] = ["lowercase"]
     elif fields.get("code") == _NORMALIZED:
         fields["code"] = {"type": "keyword"}
     fields |= {"key": {"type": "keyword"}, "tenant": {"type": "keyword"}, "everything": {"type": "text"}}
+    fields |= {"@timestamp": {"type": "date"}, "amount": {"type": "double"}}
     mappings: dict[str, Any] = {"properties": fields} | ({} if dynamic is None else {"dynamic": dynamic})
     if family.is_routed and rng.random() < 0.5:
         mappings["_routing"] = {"required": True}

@@ -44,14 +44,40 @@ def run_next_day(history: History, seed: int, send: Send, warned: Collection[str
     for family in history.families:
         rng = random.Random(f"{seed} {family.stem}")
         answers += _read_definitions(family, send)
-        if family.is_series and family.names[-1] not in warned:
+        if family.is_series and not any(name in warned for name in family.names[-1:]):
             answers += _roll_over(family, send)
+        answers += _read_sources(family, send)
         answers += _write(family, rng, send)
     send("POST", "_refresh", None)
     for family in history.families:
         for target in dict.fromkeys((*family.names, family.writer, *family.aliases, f"{family.stem}*")):
             answers += _search(target, send)
     return [*answers, *_search("*,-.*", send), *_search("everything", send)]  # `_reindex` stores results in `.tasks`
+
+
+def restore_by_pattern(history: History, seed: int, send: Send, run: Callable[..., int]) -> list[Answer]:
+    """Take a snapshot and restore it under new names, both by pattern. `run` returns a command's exit code."""
+    rng = random.Random(seed)
+    stem = rng.choice(history.families).stem
+    saved, restored = rng.choice(((f"{stem}*", "*"), ("*", f"{stem}*"), (f"*,-{stem}*", "*"), ("*", f"*,-{stem}*")))
+    send("DELETE", ".tasks", None)
+    codes = (
+        run("snapshot", "create", "twin", "--name", "next-day", "--indices", saved),
+        run("snapshot", "restore", "twin", "next-day", "--indices", restored, "--rename", "restored-*"),
+    )
+    hits = send("GET", "restored-*/_search?size=400&_source=false", None)[1]["hits"]["hits"]
+    keys = {hit["_id"]: True for hit in hits}
+    return [(f"snapshot of {saved}, and restore of {restored}", (codes, keys))]
+
+
+def _read_sources(family: Family, send: Send) -> Iterator[Answer]:
+    """Read all documents by ID, which no search pipeline affects."""
+    documents = [
+        {"_index": index, "_id": key} | ({"routing": tenant} if family.is_routed else {})
+        for key, (index, tenant, _) in family.documents.items()
+    ]
+    found = send("POST", "_mget", {"docs": documents})[1]["docs"] if documents else ()
+    yield f"sources of {family.stem}", {document["_id"]: document["_source"] for document in found}
 
 
 def _read_definitions(family: Family, send: Send) -> Iterator[Answer]:
@@ -80,7 +106,7 @@ def _write(family: Family, rng: random.Random, send: Send) -> Iterator[Answer]:
 
     for number, more in enumerate(({}, {"fresh": "New Field", "fresh_day": "2024-01-01"}, {"price": "no number"})):
         key, tenant = f"{family.stem}.today.{number}", rng.choice(TENANTS)
-        yield change("new", "PUT", f"{family.writer}/_doc/{key}", make_document(rng, key, tenant) | more, tenant)
+        yield change("new", "PUT", f"{family.writer}/_create/{key}", make_document(rng, key, tenant) | more, tenant)
     for key in rng.sample(sorted(family.documents), min(4, len(family.documents))):
         index, tenant, version = family.documents[key]
         target = index if family.is_series else rng.choice((index, family.writer))

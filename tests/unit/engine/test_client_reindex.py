@@ -30,7 +30,7 @@ class FakeBulkTransport:
             return {"items": [{"index": {"status": 201}}] * (str(call.body).count("\n") // 2)}
         first = call.path.endswith("/_search")
         hits = (
-            [{"_id": name, "_version": 1, "_source": {"text": text}} for name, text in DOCUMENTS.items()]
+            [{"_id": name, "_version": 1, "_source": json.dumps({"text": text})} for name, text in DOCUMENTS.items()]
             if first
             else []
         )

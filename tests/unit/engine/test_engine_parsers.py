@@ -332,3 +332,9 @@ def test_started_copy_without_decision_is_not_reported_as_throttled() -> None:
 def test_move_that_waits_for_recovery_slot_is_not_reported_as_refused() -> None:
     waiting = explanations.parse_explanation(COPY, load_response("opensearch-2.19.4", "explain_throttled"))
     assert waiting.can_move == "throttled"
+
+
+def test_rollover_time_is_not_that_of_another_backing_index() -> None:
+    """Elasticsearch 8.19 returns all backing indices of a data stream when it is asked for one."""
+    indices = {".ds-a-000001": {"rollover_info": {"a": {"time": 5}}}, ".ds-a-000002": {}}
+    assert [parsers.parse_rollover_time_ms({"metadata": {"indices": indices}}, name) for name in indices] == [5, None]

@@ -27,13 +27,12 @@ from tests.support.answers.scene_context import open_replay_context
 from tests.support.answers.scenes import SCENES
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
-# No ISM build is available. test_restore_lifecycle.py uses responses modeled on these classes.
+# The test archives lack ISM. test_sim_ism.py parses responses of the real plugin.
 ISM_CLASSES = {
-    "cluster_objects.ISM_MANAGED": "RestExplainAction",
-    "cluster_objects.parse_ism_assignments": "ExplainResponse",
-    "cluster_objects.build_ism_assignment_call": "RestAddPolicyAction, RestRemovePolicyAction",
-    "cluster_objects.parse_ism_failure": "ISMStatusResponse",
-    "lifecycle.parse_ism_errors": "ManagedIndexMetaData",
+    **dict.fromkeys(("ism.ISM_MANAGED", "ism.build_explain_call"), "RestExplainAction"),
+    **dict.fromkeys(("ism.parse_positions", "ism._parse_position", "ism.parse_shown_policy"), "ExplainResponse"),
+    "ism.build_assignment_call": "RestAddPolicyAction, RestChangePolicyAction, RestRemovePolicyAction",
+    "ism.parse_failure_reasons": "ISMStatusResponse",
 }
 # Calls and parsers for features that only one engine has.
 ENGINE_SPECIFIC = {
@@ -73,7 +72,7 @@ ENGINE_SPECIFIC = {
         *("authentication.build_security_config_call", "authentication.parse_domains", "authentication._parse_type"),
         *("authentication._select_enabled_domains", "authentication._iter_ldap_group_lookup_tags"),
         *("snapshots.SM_POLICIES", "snapshots.parse_sm_repositories"),
-        *("cluster_objects.ISM_POLICIES", "cluster_objects.parse_ism_policies", *ISM_CLASSES),
+        *("ism.ISM_POLICIES", "ism.parse_policies", "cluster_objects.parse_sm_policies", *ISM_CLASSES),
     },
 }
 # Calls and parsers for Elasticsearch features that none of its test archives has.
@@ -112,7 +111,13 @@ FIELDS = {
     "operation_mode": "IndexLifecycleMetadata",
     **dict.fromkeys(("lifecycle_operation", "ilm_operation_mode"), "LifecycleOperationMetadata"),
     "rolesearch_enabled": "LDAPAuthorizationBackend; long/engines/test_logins.py reads a real one",
-    "policy_id": "ExplainResponse of ISM",
+    **dict.fromkeys(
+        ("policy_id", "policy_seq_no", "policy_primary_term", "policy_completed", "transition_to"),
+        "ManagedIndexMetaData of ISM; test_sim_ism.py reads real ones",
+    ),
+    **dict.fromkeys(("retry_info", "start_time", "step_status"), "ManagedIndexMetaData of ISM; the same test"),
+    **dict.fromkeys(("lifecycle", "data_retention"), "DataStream, DataStreamLifecycle"),
+    "data_stream_aliases": "DataStreamMetadata",
     "failed_indices": "ISMStatusResponse",
     "reindex_required": "IndexDeprecationChecker",
     **dict.fromkeys(

@@ -4,6 +4,7 @@ import pytest
 
 from shardlift.model import EngineKind, IndexBody, ObservedIndex, ReindexPlan, Version
 from shardlift.model.cluster_objects import IndexLinks
+from shardlift.model.rebuilt_names import make_rebuilt_index_name
 from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.reindex.definitions import (
     build_deferred_settings,
@@ -12,7 +13,6 @@ from shardlift.planning.reindex.definitions import (
     keep_shard_routing,
 )
 from shardlift.planning.reindex.marker import is_replacement_for
-from shardlift.planning.reindex.names import make_rebuilt_index_name
 from shardlift.planning.reindex.plan import (
     RATE_MAX,
     RATE_MIN,

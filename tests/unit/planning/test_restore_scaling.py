@@ -6,16 +6,18 @@ A restore is planned in the event loop while the cluster lease is held.
 from collections.abc import Callable
 from datetime import UTC, datetime
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import ISM_OBJECTS, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.restore import NameKind, RestoreOptions, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.plan import RestoreContext, RestorePlan, plan_restore
 from shardlift.restores.completion import RestoreFinisher
 from tests.support.call_counts import count_calls
 from tests.support.clusters.observations import CLUSTER, make_observed_node
+from trials.ism_policies import build_policy
 
 GROWTH_MAX = 11  # for ten times the indices
 
@@ -82,22 +84,30 @@ async def count_completion_steps(indices: int) -> int:
     )
     contents, series = build_contents(streams, *plain), [*streams, *(name[:4] for name in plain[::10])]
     templates = {name: {"index_patterns": [f"{name}*"], "data_stream": {}} for name in series}
-    policies = {name: {"policy": {"ism_template": [{"index_patterns": [f"{name}*"]}]}} for name in series}
+    policies = {
+        name: {"policy": build_policy({"hot": ([], {"min_index_age": "99999d"})}, f"{name}*")} for name in series
+    }
     target = ClusterObjects(
         {ObjectKind.INDEX_TEMPLATE: templates, ObjectKind.ISM_POLICY: policies},
         {name: {f"old-{name}": {}} for name in plain},
         streams,
         indices={name: IndexLinks({"index.creation_date": "1"}) for name in contents.indices},
     )
-    saved = ClusterObjects(aliases={name: {f"new-{name}": {}} for name in plain})
+    saved = ClusterObjects(aliases={name: {f"new-{name}": {}} for name in plain}, unreadable=(ISM_OBJECTS,))
 
-    async def return_target_objects(_request: object) -> ClusterObjects:
+    async def return_target_objects(*_request: object) -> ClusterObjects:
         return target
 
-    engine = SimpleNamespace(objects=SimpleNamespace(read=return_target_objects, update_aliases=return_target_objects))
-    completion = RestoreFinisher(
-        engine, SimpleNamespace(check=lambda: None), CLUSTER, "saved", saved, make_observed_node("data-1-1")
+    engine = SimpleNamespace(
+        objects=SimpleNamespace(read=return_target_objects, update_aliases=return_target_objects),
+        restores=SimpleNamespace(put_settings=return_target_objects),
+        ism=SimpleNamespace(resume=return_target_objects),
     )
+    unfinished = SimpleNamespace(
+        load=AsyncMock(return_value={name: name for name in contents.indices}), remove=AsyncMock()
+    )
+    lease = SimpleNamespace(check=lambda: None)
+    completion = RestoreFinisher(engine, lease, unfinished, CLUSTER, "saved", saved, make_observed_node("data-1-1"))
     plan = plan_restore(contents, "", RenamePattern(), {})
     with count_calls() as calls:
         report = await completion.run(plan, contents, datetime(2026, 1, 5, tzinfo=UTC), everything=True)

@@ -402,8 +402,16 @@ def test_free_space_counts_only_within_same_tier_and_forced_zone() -> None:
 
 def test_unknown_shard_size_defaults_to_used_disk_space() -> None:
     nodes = tuple(make_observed_node(name, disk_available_bytes=400) for name in NAMES)
-    shards = (make_shard_copy(NAMES[0], primary=True, size_bytes=None), make_shard_copy(NAMES[1], primary=False))
-    assert {f.subject for f in check_plan(make_rule_input(nodes=nodes, shards=shards))} == {NAMES[0]}
+    shards = tuple(make_shard_copy(name, primary=name == NAMES[0], size_bytes=None) for name in NAMES[:2])
+    assert {f.subject for f in check_plan(make_rule_input(nodes=nodes, shards=shards))} == {*NAMES[:2]}
+
+
+def test_one_unknown_shard_size_does_not_count_as_the_whole_disk() -> None:
+    nodes = tuple(make_observed_node(name, disk_available_bytes=400) for name in NAMES)
+    known = (make_shard_copy(NAMES[0], primary=True), make_shard_copy(NAMES[1], primary=False))
+    shrunk = replace(make_shard_copy(NAMES[0], primary=True, size_bytes=None), index="shrunk")
+    findings = check_plan(make_rule_input(nodes=nodes, shards=(*known, shrunk)))
+    assert [finding for finding in findings if finding.rule == "disk_room"] == []
 
 
 def test_initializing_copy_takes_size_from_other_copies() -> None:

@@ -33,12 +33,15 @@ class IndicesWithValues:
     """The simulated index API, in which the last sampled document has the given `values`, by index and field.
 
     `counts`: the number of documents with a value, by index and field.
+    `source`, `words`: the text of every document, and the words that a search of each text field finds.
     `lagging_reads`: how many searches of the copy still find nothing.
     """
 
     real: Any
     values: dict[tuple[str, str], set[str]] = field(default_factory=dict)
     counts: dict[tuple[str, str], int] = field(default_factory=dict)
+    source: str = "{}"
+    words: dict[tuple[str, str], set[str]] = field(default_factory=dict)
     lagging_reads: int = 0
     forbids_nested: bool = False
 
@@ -53,6 +56,12 @@ class IndicesWithValues:
             return {}
         last = {key: frozenset(self.values.get((name, key), ())) for key in group.types}
         return await self.real.fetch_indexed_values(name, documents, group) | {documents[-1]: last}
+
+    async def fetch_sources(self, _name, documents):
+        return [self.source] * len(documents)
+
+    async def count_word_matches(self, name, _documents, probes):
+        return [int(not self.words.get((name, probe.field), set()).isdisjoint(probe.words)) for probe in probes]
 
     async def count_with_field(self, name, key, _nested_path):
         return self.counts.get((name, key), 0)
@@ -84,6 +93,16 @@ async def test_original_is_kept_if_one_sampled_value_differs(lab: SimulationLab,
     assert (list_writable_indices(lab), "replace_index" in calls) == ({OLD: True}, False)
 
 
+async def test_original_is_kept_if_ignore_above_was_lowered(lab: SimulationLab) -> None:
+    with pytest.raises(RefusedError, match=r"in title\.raw"):
+        await rebuild(lab, values={(OLD, "title.raw"): {"Dracula"}})
+
+
+async def test_original_is_kept_if_a_text_field_has_lost_the_words_of_another(lab: SimulationLab) -> None:
+    with pytest.raises(RefusedError, match="a search of title finds 0 sampled documents instead of 1"):
+        await rebuild(lab, source='{"title": "Emma", "author": "Austen"}', words={(OLD, "title"): {"Austen"}})
+
+
 async def test_original_is_kept_if_copy_ignores_dates_outside_the_sample(lab: SimulationLab, wording) -> None:
     with pytest.raises(RefusedError) as raised:
         await rebuild(lab, counts={(NEW, "_ignored"): 1, (OLD, "at"): 5000, (NEW, "at"): 4999})
@@ -95,12 +114,11 @@ async def test_original_is_kept_if_copy_ignores_dates_outside_the_sample(lab: Si
     "behavior",
     [
         {"values": {(OLD, "at"): {"2020"}, (NEW, "at"): {"2020", "2021"}, (NEW, "title.raw"): {"Emma"}}},
-        {"values": {(OLD, "title.raw"): {"Dracula"}}},
         {"counts": {(NEW, "_ignored"): 1, (OLD, "at"): 5000, (NEW, "at"): 5000}},
         {"values": {(OLD, "at"): {"2020"}, (NEW, "at"): {"2020"}}, "lagging_reads": 2},
         {"forbids_nested": True},
     ],
-    ids=["mapped later", "ignore_above lowered", "ignored by both", "lagging replica", "no nested queries"],
+    ids=["mapped later", "ignored by both", "lagging replica", "no nested queries"],
 )
 async def test_correct_copy_is_accepted(lab: SimulationLab, behavior: dict[str, Any]) -> None:
     await rebuild(lab, **behavior)

@@ -1,11 +1,15 @@
-"""Tests that a rebuild refuses an index whose copy would be rewritten, taken over by a policy, or unprotected."""
+"""Tests that a rebuild refuses an index whose copy could be rewritten or unprotected."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from shardlift.errors import EngineError, ShardliftError
-from shardlift.model import Rebuild, ReindexPlan, Version
-from shardlift.model.lifecycle import ISM_CONFIG_INDEX
+from shardlift.errors import ShardliftError
+from shardlift.model import IndexBody, ObservedPlugin, Rebuild, ReindexPlan, Version
 from shardlift.model.system_indices import StartupSettings
+from shardlift.planning.reindex.known_parts import find_definition_obstacle
 from shardlift.reindex.old_indices import find_old_indices
 from shardlift.reindex.system_indices.checks import SystemIndexChecker
 from shardlift.simulator.entities import IndexSpec
@@ -22,11 +26,6 @@ UNREADABLE = StartupSettings(unknown_reason="no host access")
 async def plan_rebuild(lab: SimulationLab, index: str = OLD) -> ReindexPlan:
     lab.world.indices[index].created_on = Version(1, 3, 20)
     return await find_old_indices(lab.service.backend, lab.cluster, NEW)
-
-
-def add_ism_template(lab: SimulationLab, *patterns: str) -> None:
-    lab.world.create_index(IndexSpec(ISM_CONFIG_INDEX, 1, 0, 0))
-    lab.world.surroundings.ism_templates["delete-after-30d"] = {"index_patterns": list(patterns), "priority": 1}
 
 
 async def assert_refused_until_advice_is_followed(lab: SimulationLab, wording) -> None:
@@ -56,32 +55,48 @@ async def test_original_stays_if_search_pipeline_is_set_during_rebuild(lab: Simu
     assert_unchanged(lab)
 
 
-async def test_index_is_refused_if_ism_template_matches_its_copy(lab: SimulationLab, wording) -> None:
-    add_ism_template(lab, "*")
-    await assert_refused_until_advice_is_followed(lab, wording)
+@pytest.mark.parametrize(
+    ("settings", "field", "unknown"),
+    [
+        ({"index.plugins.rollup_index": "true"}, {"type": "long"}, "the setting index.plugins.rollup_index"),
+        ({"index.knn.derived_source.enabled": "true"}, {}, "the setting index.knn.derived_source.enabled"),
+        ({"index.mode": "time_series"}, {}, "the setting index.mode"),
+        ({}, {"fields": {"meaning": {"type": "semantic_text"}}}, "the type semantic_text in title.meaning"),
+    ],
+)
+async def test_unknown_setting_or_type_is_named(lab: SimulationLab, settings, field, unknown: str) -> None:
+    lab.world.indices[OLD].settings |= settings
+    lab.world.indices[OLD].mappings = {"properties": {"title": {"type": "text", **field}}}
+    assert [finding.evidence for finding in (await plan_rebuild(lab)).findings] == [f"it has {unknown}"]
 
 
-@pytest.mark.parametrize("patterns", [("index-*",), ("*", "-rebuilt-*")])
-async def test_ism_template_that_misses_the_copy_is_no_obstacle(lab: SimulationLab, patterns: tuple[str, ...]) -> None:
-    add_ism_template(lab, *patterns)
-    assert (await plan_rebuild(lab)).findings == ()
-
-
-async def test_index_is_refused_if_ism_policies_are_unreadable(lab: SimulationLab) -> None:
-    def forbid(_when: str, what: str, _where: str) -> None:
-        if what == "ism_policies":
-            raise EngineError("no permissions for [cluster:admin/opendistro/ism/policy/search]", status=403)
-
-    add_ism_template(lab, "logs-*")
-    lab.interceptor.read_fault = forbid
-    assert [finding.subject for finding in (await plan_rebuild(lab)).findings] == [OLD]
-
-
-async def test_ism_template_that_is_newer_than_the_plan_stops_the_rebuild(lab: SimulationLab) -> None:
-    add_ism_template(lab, "*")
-    with pytest.raises(ShardliftError, match="ISM policy"):
+async def test_unknown_setting_that_is_newer_than_the_plan_stops_the_rebuild(lab: SimulationLab) -> None:
+    lab.world.indices[OLD].settings["index.acme.rewrite"] = "true"
+    with pytest.raises(ShardliftError, match=r"index\.acme\.rewrite"):
         await create_rebuilder(lab).rebuild_index(REBUILD)
     assert_unchanged(lab)
+
+
+ORDINARY_INDICES = {
+    "Beats": (
+        "lifecycle.name lifecycle.rollover_alias mapping.total_fields.limit max_docvalue_fields_search codec "
+        "query.default_field refresh_interval final_pipeline routing.allocation.include._tier_preference",
+        "alias constant_keyword flattened geo_point histogram ip match_only_text nested scaled_float wildcard",
+    ),
+    "Logstash": ("refresh_interval number_of_routing_shards", "date geo_point half_float ip keyword text"),
+    "k-NN": ("knn knn.algo_param.ef_search knn.algo_param.m knn.space_type", "knn_vector rank_features"),
+    "analysis plugins": (
+        "analysis.tokenizer.ja.user_dictionary analysis.filter.sound.encoder max_ngram_diff similarity.own.type",
+        "annotated_text icu_collation_keyword murmur3 token_count",
+    ),
+}
+
+
+@pytest.mark.parametrize("origin", ORDINARY_INDICES)
+def test_ordinary_index_has_no_unknown_part(origin: str) -> None:
+    keys, types = map(str.split, ORDINARY_INDICES[origin])
+    mappings = {"properties": {"host": {"properties": {name: {"type": name} for name in types}}}}
+    assert find_definition_obstacle(IndexBody("logs", {f"index.{key}": "1" for key in keys}, mappings)) is None
 
 
 async def test_plugin_index_is_not_planned_under_a_new_name(lab: SimulationLab) -> None:
@@ -105,10 +120,26 @@ class HostsWithSettings:
         return self._settings.pop() if self._settings else UNREADABLE
 
 
-@pytest.mark.parametrize(("settings", "refused"), [(UNREADABLE, [OLD]), (PROTECTING, [OLD]), (StartupSettings(), [])])
-async def test_admin_certificate_copies_only_indices_known_to_be_unprotected(
-    lab: SimulationLab, settings: StartupSettings, refused: list[str]
+@pytest.mark.parametrize(
+    ("settings", "is_admin", "refused"),
+    [
+        (UNREADABLE, True, [OLD]),
+        (PROTECTING, True, [OLD]),
+        (StartupSettings(), True, []),
+        (PROTECTING, False, [OLD]),
+        (UNREADABLE, False, []),
+    ],
+)
+async def test_only_indices_that_are_not_known_to_be_protected_are_copied(
+    lab: SimulationLab, settings: StartupSettings, is_admin: bool, refused: list[str]
 ) -> None:
-    checker = SystemIndexChecker(lab.cluster, lab.service.backend.open_engine(lab.cluster), HostsWithSettings(settings))
-    plan = await checker.exclude_protected_indices(ReindexPlan((REBUILD,)))
+    """Without the settings, only the engine can refuse a protected index, and it refuses no admin certificate."""
+    engine = lab.service.backend.open_engine(lab.cluster)
+    engine.system_indices = SimpleNamespace(is_unrestricted=AsyncMock(return_value=is_admin))
+    observation = await engine.observe()
+    nodes = tuple(
+        replace(node, plugins=(ObservedPlugin("opensearch-security", "2.19.4.0"),)) for node in observation.nodes
+    )
+    checker = SystemIndexChecker(lab.cluster, engine, HostsWithSettings(settings))
+    plan = await checker.exclude_protected_indices(ReindexPlan((REBUILD,)), replace(observation, nodes=nodes))
     assert [finding.subject for finding in plan.findings] == refused

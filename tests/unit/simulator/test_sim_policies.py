@@ -1,4 +1,4 @@
-"""Tests that simulated lifecycle policies move, shrink and merge indices in the steps of ILM and ISM."""
+"""Tests that simulated lifecycle policies move, shrink and merge indices in the steps of ILM."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from shardlift.model.cluster_objects import ILM_POLICY, Body
 from shardlift.simulator import lifecycle
 from shardlift.simulator.entities import MIB, IndexSpec
 from shardlift.simulator.force_merges import list_merging_nodes, start_force_merge
-from shardlift.simulator.policy_steps import ILM_PIN, ISM_PIN
+from shardlift.simulator.policy_steps import ILM_PIN
 from shardlift.simulator.resizing import list_resize_tasks
 from shardlift.simulator.world import SimWorld
 from tests.support.clusters.bare_worlds import list_node_names, make_simulated_cluster
@@ -19,17 +19,14 @@ POLL_S = 10
 MERGE_S = 1000
 
 
-def make_cluster(actions: Body, major: int = 8, *, is_ism: bool = False) -> SimWorld:
+def make_cluster(actions: Body, major: int = 8) -> SimWorld:
     """Return three nodes with the index `logs`, whose policy takes these actions from the first poll."""
     world = make_simulated_cluster(IndexSpec("logs", primaries=3, replicas=1, copy_bytes=200 * MIB), nodes=3)
     world.surroundings.policies["own"] = {"warm": {"actions": actions}}
     world.surroundings.merge_durations_s = [MERGE_S]
-    if is_ism:
-        world.surroundings.ism_policies["logs"] = "own"
-    else:
-        world.indices["logs"].settings[ILM_POLICY] = "own"
-        for node in world.nodes.values():
-            node.engine, node.version = EngineKind.ELASTICSEARCH, Version(major, 8, 0)
+    world.indices["logs"].settings[ILM_POLICY] = "own"
+    for node in world.nodes.values():
+        node.engine, node.version = EngineKind.ELASTICSEARCH, Version(major, 8, 0)
     world.write()
     lifecycle.start_polling(world, POLL_S)
     lifecycle.follow_events(world)
@@ -120,25 +117,3 @@ async def test_ilm_repeats_an_interrupted_merge() -> None:
     await restart_last_node(world)
     await wait_for_step(world, "complete")
     assert world.now_s > 2 * MERGE_S
-
-
-async def test_ism_fails_twelve_hours_after_an_interrupted_merge() -> None:
-    world = make_cluster(MERGE, is_ism=True)
-    await wait_for_step(world, "wait_for_force_merge")
-    await restart_last_node(world)
-    await wait(world, 12 * 3600 + POLL_S)
-    assert world.surroundings.failed_steps == {"logs": "wait_for_force_merge"}
-
-
-async def test_ism_keeps_the_source_of_a_shrink_and_unpins_both() -> None:
-    world = make_cluster(SHRINK, is_ism=True)
-    await wait_for_step(world, "complete")
-    pins = {name: index.settings.get(ISM_PIN) for name, index in world.indices.items()}
-    assert pins == {"logs": None, "logs_shrunken": None}
-
-
-async def test_ism_is_idle_while_versions_differ() -> None:
-    world = make_cluster(SHRINK, is_ism=True)
-    world.nodes[list_node_names(world)[0]].version = Version(2, 19, 5)
-    await wait(world, 120)
-    assert world.surroundings.steps == {}

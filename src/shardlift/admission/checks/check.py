@@ -16,6 +16,7 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.preparation import add_discovery_configs, fetch_host_reports
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts, Provisioner, RollbackDriver
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
     Finding,
@@ -39,19 +40,21 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rollback_data import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.jobs import JobStore
 from shardlift.timing.clock import Clock
 
 CLUSTER_FREE = "cluster_free"
 
 
 async def require_idle_for_check(claim: ClusterClaim) -> None:
-    """Raise BusyError, with a finding attached, if a task is running on the cluster.
+    """Raise BusyError, with a finding attached, if a task or a rebuild is running on the cluster.
 
     A check at that time would report the task's temporary settings as problems.
     """
     cluster = claim.cluster
     try:
         require_not_busy(cluster)
+        await _require_no_rebuild(JobStore(claim.store.database), cluster)
         await claim.require_unclaimed()
     except BusyError as error:
         reason = "the cluster cannot be checked while Shardlift is working on it"
@@ -59,6 +62,18 @@ async def require_idle_for_check(claim: ClusterClaim) -> None:
             Finding(CLUSTER_FREE, Severity.BLOCK, cluster.name, reason, error.message, error.remedy or ""),
         )
         raise
+
+
+async def _require_no_rebuild(jobs: JobStore, cluster: Cluster) -> None:
+    if any(job.rebuilds for job in await jobs.list_running(cluster.id)):
+        raise BusyError(
+            f"cluster {cluster.name} is busy: its indices are being rebuilt",
+            field="cluster",
+            value=cluster.id,
+            remedy=advise(
+                "wait until `shardlift status {}` shows that the rebuild has ended, or stop it", cluster.name
+            ),
+        )
 
 
 async def check_with_downtime_alternative(
@@ -172,7 +187,7 @@ async def _observe_and_plan(
 
 
 def _get_policy_baseline(observation: Observation) -> PolicyStatus | None:
-    return observation.policies if find_managed_indices(observation) else None
+    return replace(observation.policies, timeouts=(), ism_actions=None) if find_managed_indices(observation) else None
 
 
 async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:

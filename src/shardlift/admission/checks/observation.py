@@ -50,10 +50,10 @@ async def observe_cluster_for_check(
     if should_observe_again(observation):
         await clock.sleep(_RETRY_DELAY_S)
         observation = exclude_new_indices(observation, anticipate_lifecycle_work(await read()))
-    return await _add_policy_status(engine, observation)
+    return await add_policy_status(engine, observation)
 
 
-async def _add_policy_status(engine: Engine, observation: Observation) -> Observation:
+async def add_policy_status(engine: Engine, observation: Observation) -> Observation:
     if not find_managed_indices(observation):
         return observation
     try:

@@ -1,12 +1,13 @@
 """The `shardlift reindex` command."""
 
 import shlex
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.session import get_api_client, get_cli_session
+from shardlift.cli.connection.session import Session, get_api_client, get_cli_session
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import wait_for_operation_or_abort
@@ -20,9 +21,17 @@ from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_rollovers
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
+from shardlift.timing.deadlines import Deadline
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
+
+_ABORT_TIMEOUT_S = 150.0  # a job waits up to two minutes for an unreachable cluster
+_POLL_INTERVAL_S = 0.2
+_UNFINISHED_CLEANUP = (
+    "the cleanup is not finished, so an index may still reject writes. Keep its write block and its rebuilt- copy, and "
+    "run the command again"
+)
 
 
 def reindex(
@@ -37,7 +46,9 @@ def reindex(
         bool, typer.Option("--no-snapshot", help="Rebuild without taking a snapshot first.")
     ] = False,
     repository: Repository = "",
-    check: Annotated[bool, typer.Option("--check", help="Only show what would happen.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Only show what would happen, and the indices that are already rebuilt.")
+    ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Start without prompting for confirmation.")] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -50,7 +61,7 @@ def reindex(
     body = {"image": image, "system_indices": system_indices, "snapshot": not no_snapshot, "repository": repository}
     plan = client.post("clusters", cluster, "reindex", "checks", body=body)
     if not as_json:
-        _print_reindex_plan(plan, image)
+        _print_reindex_plan(plan, image, shows_renamed=check)
     if any(rebuild["new"] == rebuild["index"] for rebuild in plan["rebuilds"]):
         print_notice(STOP_DASHBOARDS)
     results = None
@@ -66,16 +77,38 @@ def reindex(
                 client.post("clusters", cluster, "reindex", body=body),
                 "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
                 "the indices that were already rebuilt are kept. Run the command again for the rest",
-                "the cleanup is not finished, so an index may still reject writes. Keep its write block and its "
-                "rebuilt- copy, and run the command again",
+                _UNFINISHED_CLEANUP,
             )
         results = operation["results"]
     if as_json:
         print_json(plan | {"done": results is not None, "results": results or []})
     elif results is not None:
-        _print_results(results, cluster, image)
+        skipped = sum(result["new"] is None and bool(result["warning"]) for result in results)
+        rebuilt = format_count(len(results) - skipped, "index", "indices")
+        _print_results(results, f"Rebuilt {rebuilt} of {cluster} for {image}.")
     if plan["findings"] or plan["snapshot_blocker"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def abort_rebuild(session: Session, cluster: str, *, as_json: bool) -> int:
+    """Stop a cluster's rebuild, wait until its indices accept writes again, and return the exit code."""
+    client = session.get_client()
+    cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
+    client.post("clusters", cluster, "reindex", "abort")
+    print_notice("stopping the rebuild, and allowing writes again; a swap that was already sent is completed ...")
+    with session.run_cluster_tasks(cluster_id):  # without a server, nothing else would do that
+        deadline = Deadline(_ABORT_TIMEOUT_S)
+        while (operation := client.get("clusters", cluster, "reindex"))[
+            "status"
+        ] == "RUNNING" and not deadline.has_expired():
+            time.sleep(_POLL_INTERVAL_S)
+    if as_json:
+        print_json(operation)
+    elif operation["status"] == "RUNNING":
+        print_notice(_UNFINISHED_CLEANUP)
+    else:
+        _print_results(operation["results"], f"Stopped the rebuild of {cluster}.")
+    return int(operation["status"] == "RUNNING")
 
 
 def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None:
@@ -85,10 +118,8 @@ def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None
     require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
 
 
-def _print_results(results: Sequence[api.RebuildResultDocument], cluster: str, image: str) -> None:
-    skipped = sum(result["new"] is None and bool(result["warning"]) for result in results)
-    rebuilt = format_count(len(results) - skipped, "index", "indices")
-    output = OutputBuffer(make_stderr_console()).add_headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.")
+def _print_results(results: Sequence[api.RebuildResultDocument], headline: str) -> None:
+    output = OutputBuffer(make_stderr_console()).add_headline("ok", headline)
     renamed = [result for result in results if result["new"] not in {None, result["index"]}]
     for result in renamed:
         output.text(f"{result['index']} is now {result['new']}", indent=2)
@@ -100,7 +131,7 @@ def _print_results(results: Sequence[api.RebuildResultDocument], cluster: str, i
     output.print()
 
 
-def _print_reindex_plan(plan: api.ReindexPlanDocument, image: str) -> None:
+def _print_reindex_plan(plan: api.ReindexPlanDocument, image: str, *, shows_renamed: bool) -> None:
     rows = [
         (
             rebuild["index"],
@@ -123,4 +154,8 @@ def _print_reindex_plan(plan: api.ReindexPlanDocument, image: str) -> None:
         )
     elif plan["rebuilds"] and (warning := describe_missing_snapshots(plan["not_in_snapshot"])):
         output.add_blank_line().text(warning)
+    if plan["renamed"] and shows_renamed:
+        output.add_blank_line().text("Already rebuilt:")
+        for old, new in plan["renamed"].items():
+            output.text(f"{old} is now {new}", indent=2)
     add_findings(output, [*filter(None, [plan["snapshot_blocker"]]), *plan["findings"], *plan["warnings"]]).print()

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from shardlift.cli.commands.reindexing import abort_rebuild
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
+from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path, is_rebuilding
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
 from shardlift.cli.display.interruption import clean_up_after_abort
@@ -291,12 +292,14 @@ def abort(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Abort a task or a pending upgrade at the next safe point, and restore the settings.
+    """Abort a task, a rebuild or a pending upgrade at the next safe point, and restore the settings.
 
     This rejects the unapproved canary of an upgrade, and cancels the later upgrades in its group.
     """
     session = get_cli_session(context)
     client = get_api_client(context)
+    if is_rebuilding(client, task):
+        raise typer.Exit(abort_rebuild(session, task, as_json=as_json))
     if find_pending_upgrade(client, task):
         raise typer.Exit(_control_pending_upgrade(session, task, "abort", watch=watch, as_json=as_json))
     ending = client.post("tasks", task, "abort")

@@ -18,6 +18,14 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocum
         return None
 
 
+def is_rebuilding(client: NativeApiClient, ref: str) -> bool:
+    """Return whether `ref` identifies a cluster that has a running rebuild, other than that of an upgrade path."""
+    try:
+        return client.get("clusters", ref, "reindex")["status"] == TaskStatus.RUNNING
+    except NotFoundError, UsageError:
+        return False
+
+
 def find_unfinished_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
     """Return the cluster's running upgrade path, unless its last hop has succeeded."""
     path = find_upgrade_path(client, ref)

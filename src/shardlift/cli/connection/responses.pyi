@@ -452,6 +452,8 @@ class SuspensionDocument(TypedDict):
     index: str
     policy: str
     resume: str
+    conditions: list[str]
+    is_write_index: bool
 
 class TallyDocument(TypedDict):
     compared: int
@@ -496,6 +498,12 @@ class TrafficHookDocument(TypedDict):
     timeout_s: float
     in_flight_timeout_s: float
     leftovers: Literal["fail", "go-on"]
+
+class UnmanagedIndexDocument(TypedDict):
+    index: str
+    policy: str
+    reason: str
+    is_write_index: bool
 
 class ValidationError(TypedDict):
     loc: list[str | int]
@@ -542,6 +550,7 @@ class BegunDocument(TypedDict):
     missing: list[MissingDocument]
     not_needed: list[ObjectDocument]
     suspended: list[SuspensionDocument]
+    unmanaged: list[UnmanagedIndexDocument]
     dropped_filters: list[DroppedFilterDocument]
     warnings: list[str]
     commands: list[str]
@@ -795,6 +804,7 @@ class ReindexPlanDocument(TypedDict):
     not_in_snapshot: list[str] | None
     repository: str
     snapshot_blocker: FindingDocument | None
+    renamed: dict[str, str]
 
 class RestoreDocument(TypedDict):
     snapshot: str
@@ -1376,6 +1386,10 @@ class Get(Protocol):
     ) -> dict[str, HostDocument]: ...
     @overload
     def __call__(
+        self, segment1: Literal["clusters"], segment2: str, segment3: Literal["reindex"], /, **query: object
+    ) -> OperationDocument: ...
+    @overload
+    def __call__(
         self, segment1: Literal["clusters"], segment2: str, segment3: Literal["restores"], /, **query: object
     ) -> RestorePage: ...
     @overload
@@ -1540,6 +1554,18 @@ class Post(Protocol):
         segment1: Literal["clusters"],
         segment2: str,
         segment3: Literal["reindex"],
+        /,
+        *,
+        body: Mapping[str, object] | None = None,
+        **query: object,
+    ) -> OperationDocument: ...
+    @overload
+    def __call__(
+        self,
+        segment1: Literal["clusters"],
+        segment2: str,
+        segment3: Literal["reindex"],
+        segment4: Literal["abort"],
         /,
         *,
         body: Mapping[str, object] | None = None,

@@ -57,7 +57,7 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
     for name in sorted(ctx.down_nodes & everyone.details.keys()) if is_stale else ():
         last_copies |= find_endangered_shards(await ctx.engine.fetch_shards_on_node(name), ctx.down_nodes)
     if unreplicated := format_shard_names(last_copies):
-        finding = report_last_started_copies(ctx.node.name, unreplicated, (await ctx.engine.observe()).indices)
+        finding = report_last_started_copies(ctx.node.name, unreplicated, await ctx.engine.observe())
         return StepFailedError(
             f"{pluralize(len(unreplicated), 'shard has its', 'shards have their')} only started copy "
             f"on the node: {format_names(unreplicated)}",

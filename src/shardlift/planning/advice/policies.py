@@ -47,9 +47,15 @@ def advise_release(index: str, setting: str) -> str:
 
 
 def iter_policy_remedies(errors: Sequence[PolicyError]) -> Iterator[str]:
-    """Yield one remedy for the policies that have failed, and one for each shrink that cannot continue."""
-    if failed := [error for error in errors if not error.is_stalled]:
-        yield _advise_policy_retries(failed)
+    """Yield a remedy for the policies that have failed, one for those that will, and one for each stalled shrink."""
+    if failed := [error for error in errors if not (error.is_stalled or error.is_overdue)]:
+        yield advise("the lifecycle policy failed for {}: {}", format_policy_errors(failed), advise_retries(failed))
+    if overdue := [error for error in errors if error.is_overdue]:
+        yield advise(
+            "the timeout of {} has passed, so ISM will fail it at its next run. After that, send {}",
+            format_policy_errors(overdue),
+            format_retries(overdue),
+        )
     for error in errors:
         if error.is_stalled:
             yield advise(
@@ -59,19 +65,19 @@ def iter_policy_remedies(errors: Sequence[PolicyError]) -> Iterator[str]:
             )
 
 
-def _advise_policy_retries(errors: Sequence[PolicyError]) -> str:
-    """Describe failed policies, with one request for each index, because ILM refuses all if one has recovered."""
-    names = format_names([f"{quote_name(error.index)} ({error.step})" for error in errors])
+def format_policy_errors(errors: Sequence[PolicyError]) -> str:
+    return format_names([f"{quote_name(error.index)} ({error.step})" for error in errors])
+
+
+def advise_retries(errors: Sequence[PolicyError]) -> str:
+    explain = "GET _plugins/_ism/explain" if errors[0].is_ism else "GET */_ilm/explain"
+    return advise("fix the cause that {} shows, then retry with {}", explain, format_retries(errors))
+
+
+def format_retries(errors: Sequence[PolicyError]) -> str:
+    """Return one request for each index, because ILM refuses all if one has recovered."""
     retries = [
         request("POST _plugins/_ism/retry/{}" if error.is_ism else "POST {}/_ilm/retry", error.index)
         for error in errors[:_REQUESTS_MAX]
     ]
-    explain = "GET _plugins/_ism/explain" if errors[0].is_ism else "GET */_ilm/explain"
-    more = ", and likewise for the others" if len(errors) > _REQUESTS_MAX else ""
-    return advise(
-        "the lifecycle policy failed for {}: fix the cause that {} shows, then retry with {}{}",
-        names,
-        explain,
-        join_remedies(" and ", retries),
-        more,
-    )
+    return join_remedies(" and ", retries) + ", and likewise for the others" * (len(errors) > _REQUESTS_MAX)

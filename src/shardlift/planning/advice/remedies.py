@@ -15,7 +15,7 @@ from shardlift.planning.advice.remedy_requests import (
 )
 from shardlift.planning.allocation.filters import AllocationFilter, list_tier_settings, parse_allocation_filters
 from shardlift.planning.allocation.limits import parse_limit_setting
-from shardlift.planning.lifecycle_work import find_pinned_indices
+from shardlift.planning.lifecycle_work import find_pinned_indices, may_ism_set
 from shardlift.planning.rules.rule_input import RuleInput
 
 _CAPACITY_DECIDERS = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
@@ -37,6 +37,12 @@ def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) ->
     if index is not None and (policy := index.settings.get(ILM_POLICY)) and decider in _POLICY_DECIDERS:
         remedy = _REMEDIES[decider](rule_input, name, None)  # without the index's own settings
         return remedy + f"; the lifecycle policy {quote_name(policy)} manages the allocation settings of the index"
+    if decider == "filter" and may_ism_set(rule_input.observation, name, "allocation"):
+        verb = "may set" if rule_input.observation.policies.ism_actions is None else "sets"
+        remedy = _REMEDIES[decider](rule_input, name, None)
+        return (
+            remedy + f"; an ISM policy {verb} the allocation filters of the index, and of the next ones in its series"
+        )
     if suggest := _REMEDIES.get(decider):
         return suggest(rule_input, name, index)
     aware_of = rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)

@@ -13,10 +13,10 @@ from typing import Any
 
 from shardlift.model import WRITE_BLOCK, IndexBody
 from shardlift.model.cluster_objects import ILM_POLICY, ORIGINATION_DATE, IndexLinks
+from shardlift.model.rebuilt_names import is_rebuilt_name
 from shardlift.model.reindexing import BLOCK_RECORD
 from shardlift.planning.reindex.index_conversion import convert_version_6_definition, is_from_version_6
 from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker
-from shardlift.planning.reindex.names import is_rebuilt_name
 
 PIPELINE_SETTINGS = ("index.default_pipeline", "index.final_pipeline")
 """These would process the documents again during the copy."""

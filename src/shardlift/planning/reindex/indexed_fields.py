@@ -4,16 +4,24 @@ Equal counts do not show that the copy has read the documents as the original di
 themselves, so it needs no knowledge of what differs between versions.
 """
 
+import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import batched, zip_longest
 from typing import Any
 
 from shardlift.model import IndexBody
-from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.planning.reindex.sources import iter_tokens
 
 _SAMPLE_SIZE = 200
 _DATE_TYPES = frozenset({"date", "date_nanos", "date_range"})
+_TEXT_TYPES = frozenset({"text", "match_only_text", "search_as_you_type"})
+_WORD = re.compile(r"\w{1,12}")  # an n-gram analyzer must not make too many clauses of it
+_WORDS_PER_FIELD = 3
+_WORDS_MAX = 200
+_WORDS_PER_PROBE = 10
 _NUMBER_TYPES = ("long", "integer", "short", "byte", "double", "float", "half_float", "scaled_float", "unsigned_long")
 _DOC_VALUE_TYPES = frozenset({"date", "date_nanos", "keyword", "boolean", "ip", "geo_point", *_NUMBER_TYPES})
 
@@ -38,23 +46,24 @@ class IndexedField:
     def is_searchable_date(self) -> bool:
         return self.type in _DATE_TYPES and (self.has_readable_doc_values or self.definition.get("index") is not False)
 
-    def omits(self, value: str) -> bool:
-        """Return whether the field's `ignore_above` excludes a value. It may have been lowered after indexing."""
-        limit = self.definition.get("ignore_above")
-        return limit is not None and len(value.encode("utf-16-le", "surrogatepass")) // 2 > int(limit)
+    @property
+    def is_searchable_text(self) -> bool:
+        return self.type in _TEXT_TYPES and self.definition.get("index") is not False
 
 
 def list_indexed_fields(mappings: Mapping[str, Any]) -> list[IndexedField]:
     """Return the fields, except those that a runtime field hides, or whose name a search would take for a pattern."""
     hidden = mappings.get("runtime", {})
-    return [field for field in _iter_fields(mappings, "", None) if field.name not in hidden and "*" not in field.name]
+    return [field for field in iter_all_fields(mappings) if field.name not in hidden and "*" not in field.name]
 
 
-def _iter_fields(parent: Mapping[str, Any], prefix: str, nested_path: str | None) -> Iterator[IndexedField]:
+def iter_all_fields(
+    parent: Mapping[str, Any], prefix: str = "", nested_path: str | None = None
+) -> Iterator[IndexedField]:
     for name, definition in (*parent.get("properties", {}).items(), *parent.get("fields", {}).items()):
         field = IndexedField(prefix + name, definition, nested_path)
         yield field
-        yield from _iter_fields(definition, f"{field.name}.", field.name if field.type == "nested" else nested_path)
+        yield from iter_all_fields(definition, f"{field.name}.", field.name if field.type == "nested" else nested_path)
 
 
 def get_hits_max(index: IndexBody) -> int:
@@ -87,14 +96,35 @@ def _limit(index: IndexBody, setting: str, wanted: int) -> int:
     return min(wanted, int(index.settings.get(setting, wanted)))
 
 
-def iter_lost_values(
-    fields: Mapping[str, IndexedField], original: IndexedValues, copy: IndexedValues
-) -> Iterator[tuple[str, DocumentKey]]:
+def iter_lost_values(original: IndexedValues, copy: IndexedValues) -> Iterator[tuple[str, DocumentKey]]:
     """Yield each field and document in which the copy lacks a value of the original.
 
     The copy may have more values, because a field, a multi-field or `copy_to` can be mapped after a document.
     """
     for document, values in original.items():
         for name, expected in values.items():
-            if not all(map(fields[name].omits, expected - copy[document].get(name, frozenset()))):
+            if expected - copy[document].get(name, frozenset()):
                 yield name, document
+
+
+def plan_word_probes(fields: Sequence[IndexedField], sources: Iterable[str]) -> list[WordProbe]:
+    """Return searches of each text field for the words of other fields, which a removed `copy_to` may have added."""
+    words = defaultdict[str, dict[str, None]](dict)
+    for token in (token for source in sources for token in iter_tokens(source) if token.kind in {"string", "number"}):
+        if len(words[token.field]) < _WORDS_PER_FIELD and (word := _WORD.match(token.text.strip())):
+            words[token.field][word[0]] = None
+    in_turns = (word for turn in zip_longest(*words.values()) for word in turn if word)
+    candidates = list(dict.fromkeys(in_turns))[:_WORDS_MAX]
+    own_words = defaultdict[str, set[str]](set)
+    for field in fields:
+        for target in (field.name, *field.definition.get("copy_to", ())):
+            own_words[target].update(words.get(field.name, ()))
+    multi_fields = {f"{field.name}.{name}" for field in fields for name in field.definition.get("fields", ())}
+    return [
+        WordProbe(field.name, field.nested_path, batch)
+        for field in fields
+        if field.is_searchable_text and field.name not in multi_fields
+        for batch in batched(
+            (word for word in candidates if word not in own_words[field.name]), _WORDS_PER_PROBE, strict=False
+        )
+    ]

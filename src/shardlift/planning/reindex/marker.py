@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from shardlift.model import IndexBody
-from shardlift.model.reindexing import PolicyHandover
+from shardlift.model.ism import IsmResumption
+from shardlift.model.reindexing import IsmHandover, PolicyHandover
 
 _GUARDED_NAME_BYTES_MAX = 240  # an alias name has at most 255 bytes
 
@@ -35,7 +36,7 @@ class RebuildMarker:
     earlier release created the index, because those did not record it.
     `digest`: identifies the old index's definition. It is None if an earlier release created the index. Such a copy
     lacks the document versions, and a template may have changed it.
-    `policy`: the fields of a `PolicyHandover`.
+    `policy`, `ism`: the fields of a `PolicyHandover` and of an `IsmHandover`.
     """
 
     rebuilds: str | None = None
@@ -48,6 +49,7 @@ class RebuildMarker:
     swapping: bool | None = None
     digest: str | None = None
     policy: Mapping[str, Any] | None = None
+    ism: Mapping[str, Any] | None = None
 
     @property
     def is_from_earlier_release(self) -> bool:
@@ -56,6 +58,15 @@ class RebuildMarker:
     @property
     def handover(self) -> PolicyHandover:
         return PolicyHandover(**(self.policy or {}))
+
+    @property
+    def ism_handover(self) -> IsmHandover | None:
+        if self.ism is None:
+            return None
+        resumption = self.ism.get("resumption")
+        return IsmHandover(
+            self.ism["exemptions"], resumption and IsmResumption(**resumption), self.ism.get("deletion_ms")
+        )
 
     def is_foreign(self, owner: RebuildOwner) -> bool:
         """Return whether a different installation owns the rebuild. Workers that share a database share the record."""

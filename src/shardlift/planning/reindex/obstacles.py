@@ -29,9 +29,10 @@ from shardlift.planning.advice.system_indices import (
     is_system_index,
 )
 from shardlift.planning.paths.versions import can_open_read_only
-from shardlift.planning.reindex.copy_evidence import CopyObstacle, find_search_pipeline_obstacle
+from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.disk_space import CopyPlacement
 from shardlift.planning.reindex.index_conversion import iter_unconvertible_parts
+from shardlift.planning.reindex.known_parts import find_definition_obstacle
 from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
 
 _FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
@@ -187,14 +188,14 @@ def _check_index_content(
             f"_source is {json.dumps(body.mappings['_source'])}",
             advise("{}fill a new index from the original data source{}", alternative, deletion),
         )
-    if obstacle := find_search_pipeline_obstacle(body):
-        yield obstacle.reason, obstacle.evidence, obstacle.remedy
     if parts := list(iter_unconvertible_parts(body.mappings, oldest.engine, oldest.version)):
         yield (
             f"{oldest.engine} {oldest.version} rejects its mapping in a new index",
             format_names(parts),
             advise("{}reindex it into an index with a corrected mapping{}", alternative, deletion),
         )
+    if obstacle := find_definition_obstacle(body):
+        yield obstacle.reason, obstacle.evidence, obstacle.remedy
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
     if body.data_stream is not None and not modifies:
         yield (

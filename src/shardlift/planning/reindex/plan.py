@@ -20,6 +20,7 @@ from shardlift.model import (
     Version,
 )
 from shardlift.model.cluster_objects import ILM_POLICY, ClusterObjects
+from shardlift.model.rebuilt_names import make_rebuilt_index_name
 from shardlift.planning.advice.system_indices import is_disposable_index
 from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.paths.versions import find_index_incompatibility, find_index_version_problem
@@ -27,7 +28,6 @@ from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.date_obstacle import ManualRebuild, find_date_obstacle
 from shardlift.planning.reindex.definitions import PIPELINE_SETTINGS, build_replacement_aliases, copy_definition
 from shardlift.planning.reindex.index_conversion import convert_definition, is_from_version_6
-from shardlift.planning.reindex.names import make_rebuilt_index_name
 from shardlift.planning.reindex.obstacles import RebuildCheck, build_rebuild_finding
 from shardlift.planning.reindex.policies import (
     find_policy_obstacle,

@@ -19,11 +19,12 @@ from shardlift.model.cluster_objects import (
     PolicyStep,
 )
 from shardlift.model.finding import FindingTag
-from shardlift.model.lifecycle import is_named_after
+from shardlift.model.lifecycle import is_named_after, parse_ms
 from shardlift.model.reindexing import PolicyHandover
-from shardlift.planning.lifecycle_dates import find_policy_start_ms, has_rollover_ahead, parse_ms, predict_deletion_ms
+from shardlift.planning.lifecycle_dates import find_policy_start_ms, has_rollover_ahead, predict_deletion_ms
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.definitions import POLICY_SETTINGS
+from shardlift.planning.reindex.marker import RebuildMarker
 from shardlift.planning.rules.rule_input import format_index_setting_request, warns
 
 _PHASES = ("new", "hot", "warm", "cold", "frozen", "delete")
@@ -110,10 +111,13 @@ def _is_advancing(step: PolicyStep | None) -> bool:
     return step is not None and step.phase != _LEGACY_END and (not step.has_failed or step.action == "forcemerge")
 
 
-def may_have_removed_original(old: str, handover: PolicyHandover, objects: ClusterObjects, now_ms: int) -> bool:
+def may_have_removed_original(old: str, marker: RebuildMarker, objects: ClusterObjects, now_ms: int) -> bool:
     """Return whether a policy explains why the original is gone: it has deleted the index, or replaced it."""
     if old in objects.group_by_alias():  # ILM gives the name to the index that replaces it
         return True
+    if (ism := marker.ism_handover) is not None:
+        return ism.deletion_ms is not None and ism.deletion_ms <= now_ms
+    handover = marker.handover
     start_ms = parse_ms(handover.settings.get(ORIGINATION_DATE, ""))
     phases = objects.get_ilm_policy(handover.settings.get(ILM_POLICY, "")).get("phases", {})
     current = _PHASES.index(handover.phase) if handover.phase in _PHASES else 0

@@ -12,7 +12,7 @@ from functools import cache
 from shardlift.messages.formatting import format_names
 from shardlift.model import Finding, Rebuild, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
-from shardlift.planning.reindex.names import make_rebuilt_index_name
+from shardlift.model.rebuilt_names import make_rebuilt_index_name
 from shardlift.planning.rules.rule_input import warns
 
 _RULE = "index_compatible"

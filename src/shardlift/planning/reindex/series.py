@@ -14,8 +14,8 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding, IndexBody
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, ClusterObjects, IndexLinks
 from shardlift.model.lifecycle import is_named_after
+from shardlift.model.rebuilt_names import get_original_name, is_rebuilt_name
 from shardlift.planning.lifecycle_dates import has_rollover_ahead
-from shardlift.planning.reindex.names import get_original_name, is_rebuilt_name
 from shardlift.planning.reindex.templates import MatchingTemplate, find_templates
 from shardlift.planning.rules.rule_input import warns
 

@@ -20,8 +20,8 @@ def build_series_obstacle(index: IndexBody, series: Series, definition: IndexBod
     alias = quote_name(series.alias)
     objection = series.objection if series.is_explicit else "a rollover would move the alias away from these documents"
     return CopyObstacle(
-        f"it is the write index of {alias}, whose next index would get the prefix rebuilt- and miss its template",
-        f"{series.evidence}, and {objection or 'the index belongs to another series too'}",
+        "it is the write index of a series, whose next index would get the prefix rebuilt- and miss its template",
+        f"its alias is {alias}; {series.evidence}, and {objection or 'the index belongs to another series too'}",
         advise(
             "try again after its next regular rollover; or {}",
             join_remedies("; then ", _iter_steps(index, series, definition)),

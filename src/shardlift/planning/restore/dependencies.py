@@ -121,8 +121,8 @@ def _iter_index_dependencies(
                 # them.
                 for kind, name in current.find_for_index(new) or earlier.find_for_index(new):
                     yield Dependency(kind, name, new, optional=True)
-            if old == new and (policy := saved.ism_policies.get(old)):
-                yield Dependency(ObjectKind.ISM_POLICY, policy, new)
+            if position := saved.ism_positions.get(old):
+                yield Dependency(ObjectKind.ISM_POLICY, position.policy, new)
 
 
 def _iter_setting_dependencies(settings: Body, user: str) -> Iterator[Dependency]:

@@ -1,68 +1,86 @@
-"""Prediction of whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
+"""What ILM, or the lifecycle of a data stream, would do to a restored index. Both count from its original dates."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from shardlift.messages.quoting import request
-from shardlift.model.cluster_objects import ILM_POLICY, Body, ClusterObjects, IndexLinks, ObjectKind
-from shardlift.planning.ism_templates import ISM_OFF, IsmTemplates
-from shardlift.planning.lifecycle_dates import parse_ms, predict_deletion_ms
+from shardlift.model import ClusterSettings
+from shardlift.model.cluster_objects import (
+    FUTURE_DATE,
+    ILM_POLICY,
+    ORIGINATION_DATE,
+    ROLLOVER_ALIAS,
+    Body,
+    ClusterObjects,
+    IndexLinks,
+    ObjectKind,
+)
+from shardlift.model.lifecycle import parse_ms
+from shardlift.planning.lifecycle_dates import awaits_rollover, predict_deletion_ms
+
+STREAM_LIFECYCLE = "data stream lifecycle"
+"""The name that stands for a data stream's own retention, in place of a policy."""
 
 _GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
+_DEFAULT_RETENTION = "data_streams.lifecycle.retention.default"
+_MAX_RETENTION = "data_streams.lifecycle.retention.max"
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyAssignment:
-    """The lifecycle policy that applies to a restored index.
-
-    `deletes`: whether the policy would delete the index within a day.
-    `attached`: whether the policy already manages the index.
-    """
+class DueIndex:
+    """An index that would be deleted within a day. `suspension` and `resumption` are updates of its settings."""
 
     index: str
-    kind: ObjectKind
     policy: str
-    deletes: bool
-    attached: bool
-
-    def format_resume_request(self) -> str:
-        if self.kind is ObjectKind.ILM_POLICY:
-            return request("PUT {}/_settings", self.index, body={ILM_POLICY: self.policy})
-        return request("POST _plugins/_ism/add/{}", self.index, body={"policy_id": self.policy})
-
-    def format_suspend_request(self) -> str:
-        if self.kind is ObjectKind.ILM_POLICY:
-            return request("POST {}/_ilm/remove", self.index)
-        settings = request("PUT {}/_settings", self.index, body=ISM_OFF)
-        return settings + ", then " + request("POST _plugins/_ism/remove/{}", self.index)
+    suspension: Mapping[str, str | None]
+    resumption: Mapping[str, str | None]
+    is_write_index: bool
 
 
-def find_policy_assignments(
-    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects, now_ms: int
-) -> Iterator[PolicyAssignment]:
-    """Yield the lifecycle policy of each restored index that has one. `restored` maps old names to new ones."""
-    streams = {index: stream for stream, members in target.data_streams.items() for index in members}
-    write_indices = _find_write_indices(target)
-    ism_templates = IsmTemplates(target.get_definitions(ObjectKind.ISM_POLICY))
-    for old, new in restored.items():
-        if (index := target.indices.get(new)) is None:
+def is_due_soon(due_ms: int | None, now_ms: int) -> bool:
+    return due_ms is not None and due_ms <= now_ms + _GRACE_MS
+
+
+def iter_due_indices(
+    names: Iterable[str], saved: ClusterObjects, target: ClusterObjects, settings: ClusterSettings, now_ms: int
+) -> Iterator[DueIndex]:
+    """Yield those of the target's indices that are due for deletion.
+
+    A data stream's lifecycle applies as soon as a backing index has no ILM policy. Only a later date holds it off.
+    Source: `DataStream.getGenerationLifecycleDate`.
+    """
+    write_indices = {*target.find_write_indices().values()}
+    streams = {index: stream for stream in target.stream_retentions for index in target.data_streams[stream]}
+    for name in names:
+        index, is_write_index = target.indices[name], name in write_indices
+        created_ms = parse_ms(index.settings.get("index.creation_date", ""))
+        rolled_ms = index.rolled_over_ms or (now_ms if is_write_index else created_ms)
+        suspension: dict[str, str | None] = {ORIGINATION_DATE: FUTURE_DATE} if name in streams else {}
+        policy = index.settings.get(ILM_POLICY)
+        if policy and (name not in streams or index.settings.get("index.lifecycle.prefer_ilm") != "false"):
+            due_ms = predict_deletion_ms(index, _get_policy_body(policy, saved, target), rolled_ms)
+            is_due = is_due_soon(due_ms, now_ms) or _is_being_deleted(index)
+            suspension[ILM_POLICY] = None
+        elif name in streams and not is_write_index:
+            start_ms = parse_ms(index.settings.get(ORIGINATION_DATE, "")) or rolled_ms
+            own = target.stream_retentions[streams[name]] or settings.get_effective_value(_DEFAULT_RETENTION)
+            limits = filter(None, (own, settings.get_effective_value(_MAX_RETENTION)))
+            policy, is_due = None, any(is_due_soon(start_ms + parse_ms(limit), now_ms) for limit in limits)
+        else:
             continue
-        created_ms = parse_ms(index.settings.get("index.creation_date", "0"))
-        rolled_ms = index.rolled_over_ms or (now_ms if new in write_indices else created_ms)
-        if policy := index.settings.get(ILM_POLICY):
-            due_ms = predict_deletion_ms(
-                index, _get_policy_body(ObjectKind.ILM_POLICY, policy, saved, target), rolled_ms
-            )
-            deletes = _is_due_soon(due_ms, now_ms) or _is_being_deleted(index)
-            yield PolicyAssignment(new, ObjectKind.ILM_POLICY, policy, deletes, attached=True)
-        current = target.ism_policies.get(new) or ism_templates.find_policy(streams.get(new, new), created_ms)
-        if policy := current or (saved.ism_policies.get(old) if old == new else None):
-            due_ms = _predict_ism_deletion_ms(
-                _get_policy_body(ObjectKind.ISM_POLICY, policy, saved, target), created_ms, rolled_ms
-            )
-            yield PolicyAssignment(
-                new, ObjectKind.ISM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=bool(current)
-            )
+        if is_due:
+            resumption = {key: index.settings.get(key) for key in suspension}
+            yield DueIndex(name, policy or STREAM_LIFECYCLE, suspension, resumption, is_write_index)
+
+
+def list_former_write_indices(names: Iterable[str], target: ClusterObjects) -> list[str]:
+    """Return the indices whose rollover ILM would wait for in vain, because their alias has a different write index."""
+    writers = target.find_write_indices()
+    return [
+        name
+        for name in names
+        if (policy := target.get_ilm_policy((index := target.indices[name]).settings.get(ILM_POLICY, "")))
+        if awaits_rollover(index, policy) and writers.get(index.settings.get(ROLLOVER_ALIAS, ""), name) != name
+    ]
 
 
 def list_indices_without_step(restored: Iterable[str], saved: ClusterObjects, target: ClusterObjects) -> list[str]:
@@ -81,42 +99,5 @@ def _is_being_deleted(index: IndexLinks) -> bool:
     return step is not None and step.phase == "delete" and not step.is_at_end_of_phase
 
 
-def _is_due_soon(due_ms: int | None, now_ms: int) -> bool:
-    return due_ms is not None and due_ms <= now_ms + _GRACE_MS
-
-
-def _get_policy_body(kind: ObjectKind, name: str, saved: ClusterObjects, target: ClusterObjects) -> Body:
-    policy: Body = target.get_definitions(kind).get(name, saved.get_definitions(kind).get(name, {})).get("policy", {})
-    return policy
-
-
-def _find_write_indices(target: ClusterObjects) -> set[str]:
-    return {index for members in target.data_streams.values() for index in members[-1:]} | {
-        index
-        for members in target.group_by_alias().values()
-        for index, definition in members.items()
-        if (definition or {}).get("is_write_index", len(members) == 1)
-    }
-
-
-def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:
-    """Return the earliest time at which an ISM policy can delete the index.
-
-    Conditions other than age are assumed to be met already.
-    """
-    states = {state["name"]: state for state in policy.get("states", ())}
-    reached = {policy.get("default_state", ""): 0}
-    todo = [policy.get("default_state", "")]
-    for name in todo:  # a state is added again only with an earlier time
-        for transition in states.get(name, {}).get("transitions", ()):
-            conditions = transition.get("conditions") or {}
-            following = transition["state_name"]
-            since = {"min_index_age": created_ms, "min_rollover_age": rolled_ms}
-            at_ms = max([reached[name], *(since[key] + parse_ms(conditions[key]) for key in since.keys() & conditions)])
-            if following not in reached or at_ms < reached[following]:
-                reached[following] = at_ms
-                todo.append(following)
-    deleting = (
-        name for name, state in states.items() if any("delete" in action for action in state.get("actions", ()))
-    )
-    return min((reached[name] for name in deleting if name in reached), default=None)
+def _get_policy_body(name: str, saved: ClusterObjects, target: ClusterObjects) -> Body:
+    return target.get_ilm_policy(name) or saved.get_ilm_policy(name)

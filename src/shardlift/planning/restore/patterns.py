@@ -1,6 +1,8 @@
 """Index pattern matching with the engines' syntax, in which only `*` is special."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+
+from shardlift.model.rebuilt_names import get_original_name, is_rebuilt_name
 
 
 def is_pattern_match(pattern: str, name: str) -> bool:
@@ -13,6 +15,28 @@ def is_pattern_match(pattern: str, name: str) -> bool:
             return False
         at += len(part)
     return name.startswith(first) and name[at:].endswith(parts[-1])
+
+
+def is_index_match(pattern: str, index: str) -> bool:
+    """Return whether the pattern matches the name of an index, or the one that it had before a rebuild."""
+    return is_pattern_match(pattern, index) or (
+        is_rebuilt_name(index) and is_pattern_match(pattern, get_original_name(index))
+    )
+
+
+def add_rebuilt_indices(patterns: str, indices: Iterable[str]) -> str:
+    """Extend a comma-separated list, so that the engine selects each rebuilt index as it would its original."""
+    parts = patterns.split(",")
+
+    def find_last_match(matches: Callable[[str, str], bool], index: str) -> str:
+        return next((part for part in reversed(parts) if matches(part.removeprefix("-"), index)), "")
+
+    additions = [
+        "-" * decisive.startswith("-") + index
+        for index in sorted(filter(is_rebuilt_name, indices))
+        if (decisive := find_last_match(is_index_match, index)) != find_last_match(is_pattern_match, index)
+    ]
+    return ",".join((*parts, *additions))
 
 
 class PatternIndex:

@@ -4,18 +4,21 @@ import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.messages.formatting import format_names, format_release, format_size
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, EngineKind, ObservedNode, ObservedSnapshot, Version
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.disk import get_high_watermark_headroom, is_disk_threshold_enabled
 from shardlift.model.observation import find_oldest_node
+from shardlift.model.rebuilt_names import IndexNames, is_rebuilt_name
 from shardlift.model.restore import NO_INDICES, NameKind, RestoreOptions, SnapshotContents
 from shardlift.model.upgrade_periods import can_restore
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.restore.selection import (
     AUDIT_LOG,
     BACKING_PREFIXES,
@@ -48,6 +51,7 @@ class RestoreContext:
 
     `saved_objects`: the objects that Shardlift saved with the snapshot, if any.
     `streams`: the target's data streams.
+    `unfinished`: the indices that the snapshot has saved while a rebuild was still filling them.
     `features_only`: whether the target restores system indices only as feature states, as Elasticsearch 8 does.
     """
 
@@ -55,6 +59,7 @@ class RestoreContext:
     saved_objects: ClusterObjects | None = None
     streams: Mapping[str, Sequence[str]] = field(default_factory=dict)
     features_only: bool = False
+    unfinished: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +110,7 @@ def plan_restore(
     options = context.options
     features = select_features(contents, context.options)
     only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
+    contents = _exclude_unfinished_copies(contents, wanted, renaming, context.unfinished)
     selection = select_snapshot_indices(
         contents, NO_INDICES if only_state else wanted or "*", (context.saved_objects or ClusterObjects()).data_streams
     )
@@ -117,6 +123,7 @@ def plan_restore(
     indices, streams = _compute_new_names(names, selection, renaming, context)
     if missing := sorted({*indices, *feature_indices} & contents.incomplete):
         raise IncompleteSnapshotError(missing)
+    _require_no_later_copies(indices, existing_names)
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
     replaced = dict.fromkeys(new for new in replaceable if existing_names.get(new) in _REPLACEABLE)
@@ -164,6 +171,38 @@ def describe_overwrite(plan: RestorePlan, cluster: str) -> str:
         "all native users, roles and API keys, which can lock you out" if "security" in plan.feature_states else "",
     ]
     return f"in {cluster}, the restore will replace {'; '.join(filter(None, parts))}"
+
+
+def _exclude_unfinished_copies(
+    contents: SnapshotContents, wanted: str, renaming: RenamePattern, unfinished: Collection[str]
+) -> SnapshotContents:
+    """Return the contents without the unfinished copies. One that is requested by name must get a different name."""
+    requested = {*wanted.split(",")}.intersection(unfinished)
+    originals = IndexNames(contents.indices)
+    if lacking := sorted(name for name in requested if not (renaming.pattern or originals.list_earlier(name))):
+        raise RefusedError(
+            f"the snapshot was taken during the rebuild of {quote_name(lacking[0])}, and lacks documents",
+            remedy="restore a different snapshot; or restore what it has under a new name with --rename 'restored-*'",
+        )
+    skipped = {name for name in unfinished if name not in requested or originals.list_earlier(name)}
+    return replace(contents, indices=tuple(name for name in contents.indices if name not in skipped))
+
+
+def _require_no_later_copies(indices: Mapping[str, str], existing_names: Mapping[str, NameKind]) -> None:
+    """Raise RefusedError if an index has been rebuilt since the snapshot. Searches would find its documents twice."""
+    existing = IndexNames(
+        name for name, kind in existing_names.items() if kind in _REPLACEABLE and is_rebuilt_name(name)
+    )
+    for name in indices.values():
+        if existing_names.get(name) not in _REPLACEABLE and (copies := existing.list_later(name)):
+            raise RefusedError(
+                f"{quote_name(name)} has been rebuilt as {quote_name(copies[0])}, which a restore cannot overwrite",
+                remedy=advise(
+                    "restore under new names with --rename 'restored-*'; or restore a snapshot from after the rebuild; "
+                    "or first {}",
+                    format_index_deletion(copies[0]),
+                ),
+            )
 
 
 def _has_no_user_data(contents: SnapshotContents) -> bool:

@@ -1,12 +1,14 @@
 """Messages about objects that the operator must provide after a restore, because no definition was saved."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
-from shardlift.model.restore import MissingDependency
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.rebuilt_names import IndexNames
+from shardlift.model.restore import MissingDependency, SnapshotContents
 from shardlift.planning.restore.dependencies import Dependency
 from shardlift.planning.restore.plan import RestorePlan
 
@@ -59,3 +61,37 @@ def warn_about_analysis_files(indices: Iterable[str], current: ClusterObjects) -
     users = format_names(sorted({quote_name(index) for names in files.values() for index in names}))
     needed = f"each data node needs {format_names([*map(quote_name, sorted(files))])} in its configuration directory"
     return f"the analyzers of {users} read files that no snapshot contains: {needed}" if files else ""
+
+
+def explain_endangered_indices(indices: Sequence[str], resume: str) -> tuple[str, str]:
+    """Return why a missing ILM policy was not created, and the remedy."""
+    reason = f"it would delete {format_names([*map(quote_name, indices)])}, which this restore has not restored"
+    removal = request("POST {}/_ilm/remove", indices[0])
+    return reason, advise("detach it from each index that must stay, as with {}, then run `{}`", removal, resume)
+
+
+def warn_about_disabled_schedule(name: str) -> str:
+    return advise(
+        "the snapshot management policy {} is disabled, because it could write to a different cluster's repository, "
+        "and delete its snapshots. Check its repository, then send {}",
+        quote_name(name),
+        request("POST _plugins/_sm/policies/{}/_start", name),
+    )
+
+
+def warn_about_skipped_schedule(name: str, body: Body) -> str:
+    return advise(
+        "the SLM policy {} was not created, because it could write to a different cluster's repository, and delete "
+        "its snapshots. Check its repository, then send {}",
+        quote_name(name),
+        request("PUT _slm/policy/{}", name, body=dict(body)),
+    )
+
+
+def warn_about_unfinished_copies(skipped: Iterable[str], contents: SnapshotContents) -> list[str]:
+    """Return a warning for the unfinished copies whose originals the snapshot lacks too."""
+    names = IndexNames(contents.indices)
+    lost = format_names([quote_name(name) for name in sorted(skipped) if not names.list_earlier(name)])
+    return [f"the snapshot was taken during the rebuild of {lost}, so a restore skips that incomplete data"] * bool(
+        lost
+    )

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from shardlift.errors import UsageError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
+from shardlift.model.rebuilt_names import IndexNames
 from shardlift.model.restore import NO_INDICES, RestoreOptions, SnapshotContents
 from shardlift.model.values.names import format_name_suggestion
-from shardlift.planning.restore.patterns import is_pattern_match
+from shardlift.planning.restore.patterns import is_index_match
 
 # Names that start with a dot belong to the engine and its plugins. Each cluster also fills the others automatically.
 SYSTEM_PREFIXES = (".", "ilm-history-", "top_queries-")
@@ -41,8 +42,10 @@ def select_snapshot_indices(
 ) -> RestoreSelection:
     """Resolve a comma-separated list of names and patterns against a snapshot's contents.
 
-    Raise UsageError if nothing is selected, unless `wanted` is `NO_INDICES`.
+    A rebuilt index also matches by its original name, and the reverse. Raise UsageError if nothing is selected, unless
+    `wanted` is `NO_INDICES`.
     """
+    index_names = IndexNames(contents.indices)
     streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
     known = [*(name for name in contents.indices if name not in backing), *streams]
@@ -51,10 +54,10 @@ def select_snapshot_indices(
     explicit = set[str]()
     for pattern in wanted.split(","):
         if pattern.startswith("-"):
-            matched -= _match_names(pattern[1:], matched)
+            matched -= _match_names(pattern[1:], matched, index_names)
             continue
         names_system = pattern.startswith(SYSTEM_PREFIXES) and not pattern.startswith(".*")
-        matches = _match_names(pattern, all_names if names_system else top_level)
+        matches = _match_names(pattern, all_names if names_system else top_level, index_names)
         if not matches and "*" not in pattern and pattern not in backing:
             raise UsageError(
                 f"the snapshot has no index or data stream {quote_name(pattern)}",
@@ -101,9 +104,11 @@ def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[
     return set(options.feature_states) or implied
 
 
-def _match_names(pattern: str, names: set[str]) -> set[str]:
+def _match_names(pattern: str, names: set[str], index_names: IndexNames) -> set[str]:
     """Return the names that match a pattern. A plain name needs only a lookup, because a request can list thousands."""
-    return {name for name in names if is_pattern_match(pattern, name)} if "*" in pattern else {pattern} & names
+    if "*" not in pattern:
+        return {pattern} & names or names.intersection(index_names.list_all(pattern))
+    return {name for name in names if is_index_match(pattern, name)}
 
 
 def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents: SnapshotContents) -> UsageError:

@@ -6,10 +6,11 @@ from functools import partial
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, CopyState, Finding, Node, ObservedIndex, ShardCopy, Strategy, TaskKind
+from shardlift.model import Cluster, CopyState, Finding, Node, Observation, ShardCopy, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 from shardlift.planning.advice.remedy_requests import format_index_update
+from shardlift.planning.lifecycle_work import list_indices_with_ism_replicas
 from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem, predict_electorate
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
 from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
@@ -281,7 +282,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.nodes_to_stop:
         if single_copies := find_single_copy_shards(rule_input, node.name):
             yield report_last_started_copies(
-                node.name, format_shard_names(single_copies), rule_input.observation.indices, other
+                node.name, format_shard_names(single_copies), rule_input.observation, other
             )
 
 
@@ -327,21 +328,24 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def report_last_started_copies(
-    node: str, shards: list[str], indices: Iterable[ObservedIndex] = (), other: str = ""
-) -> Finding:
+def report_last_started_copies(node: str, shards: list[str], observation: Observation, other: str = "") -> Finding:
     """Build the `last_started_copy` finding for shards whose only started copy is on this node.
 
     The remedy includes a request that sets the replica count to one. It omits indices that already have replicas
     configured, because the request could only lower their count.
 
     Each of `shards` is formatted as `index[number]`.
-    `indices`: the indices known to exist.
     `other`: an alternative to append to the remedy.
     """
     names = {shard.rpartition("[")[0] for shard in shards}
+    by_policy = names & list_indices_with_ism_replicas(observation)
     bare = sorted(
-        (index for index in indices if index.name in names and not index.replicas), key=lambda index: index.name
+        (
+            index
+            for index in observation.indices
+            if index.name in names and index.name not in by_policy and not index.replicas
+        ),
+        key=lambda index: index.name,
     )
     fixed, expanding = (
         [index.name for index in bare if index.has_auto_expand_replicas is expands] for expands in (False, True)
@@ -349,6 +353,7 @@ def report_last_started_copies(
     requests = [
         *([format_index_update(fixed, {"index.number_of_replicas": 1})] if fixed else []),
         *([format_index_update(expanding, {"index.auto_expand_replicas": "1-1"})] if expanding else []),
+        *(["give the indices a replica in their ISM policy, which sets that number"] if by_policy else []),
     ]
     return blocks(
         node,

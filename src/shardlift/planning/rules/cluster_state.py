@@ -8,7 +8,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_replica_update
-from shardlift.planning.lifecycle_work import find_pinned_indices, is_recovering
+from shardlift.planning.lifecycle_work import find_pinned_indices, is_recovering, list_indices_with_ism_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.rules.unassigned import (
@@ -103,7 +103,7 @@ def _suggest_fewer_replicas(observation: Observation, name: str) -> str:
     if index is None or len(placed) > 1 or any(is_waiting_for_node(copy) for copies in groups for copy in copies):
         return ""
     (replicas,) = placed
-    if not 0 <= replicas < index.replicas:
+    if not 0 <= replicas < index.replicas or name in list_indices_with_ism_replicas(observation):
         return ""
     return advise(", or {}, which keeps every started copy", format_replica_update(index, replicas))
 

@@ -7,7 +7,6 @@ from shardlift.messages.formatting import format_size, pluralize
 from shardlift.model import (
     WATERMARK_LOW,
     ClusterSettings,
-    CopyState,
     EngineKind,
     Finding,
     Observation,
@@ -166,10 +165,12 @@ class _DiskPools:
     def iter_destinations(self, node: ObservedNode) -> Iterator[tuple[_DiskPool, list[int | None]]]:
         """Yield each pool with the sizes of the node's copies that must move into it, and then all of them together."""
         sizes: dict[frozenset[str], list[int | None]] = {}
-        for copy in self._observation.get_node_copies(node.name):
+        copies = self._observation.get_node_copies(node.name)
+        largest = max((copy.size_bytes for copy in copies if copy.size_bytes is not None), default=None)
+        for copy in copies:
             names = self._eligible.get(copy.index, self._all)
             if copy.index not in self._cached and self._has_free_node(copy, names):
-                sizes.setdefault(names, []).append(_estimate_copy_bytes(self._observation, copy))
+                sizes.setdefault(names, []).append(_estimate_copy_bytes(self._observation, copy, largest))
         for names, own in sizes.items():
             yield self._get_pool(names, node), own
         if len(sizes) > 1:
@@ -202,7 +203,7 @@ def _list_cached_indices(observation: Observation) -> frozenset[str]:
 
 def _find_space_problem(node: ObservedNode, sizes: list[int | None], pool: _DiskPool) -> str | None:
     known = [size for size in sizes if size is not None]
-    # If a copy's size is unknown, use the node's disk usage as an upper bound.
+    # A size is unknown only if the node reports none. Its disk usage is then the only upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
     total, used = pool.total, pool.used + need
     if node.name in pool.names:
@@ -218,13 +219,13 @@ def _find_space_problem(node: ObservedNode, sizes: list[int | None], pool: _Disk
     return f"its largest shard is {format_size(largest)}, and no other node has more than {format_size(room)} free"
 
 
-def _estimate_copy_bytes(observation: Observation, copy: ShardCopy) -> int | None:
-    """Return the copy's size in bytes. An initializing copy reports none, so use the shard's largest other copy."""
-    if copy.size_bytes is None and copy.state is CopyState.INITIALIZING:
-        return max(
-            (other.size_bytes for other in observation.groups[copy.group] if other.size_bytes is not None), default=None
-        )
-    return copy.size_bytes
+def _estimate_copy_bytes(observation: Observation, copy: ShardCopy, default: int | None) -> int | None:
+    """Return the copy's size in bytes. One that is new or has just moved reports none, so use its shard's largest."""
+    if copy.size_bytes is not None:
+        return copy.size_bytes
+    return max(
+        (other.size_bytes for other in observation.groups[copy.group] if other.size_bytes is not None), default=default
+    )
 
 
 @rule(RuleStage.PLAN | RuleStage.NODE)

@@ -101,6 +101,7 @@ RULES = (
     cluster_state.no_running_snapshot,
     cluster_state.no_running_work,
     lifecycle.no_pinned_indices,
+    lifecycle.no_failed_policies,
     lifecycle.policies_keep_running,
     fresh_snapshot.snapshot_possible,
     backups.indices_backed_up,

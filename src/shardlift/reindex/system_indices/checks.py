@@ -71,17 +71,19 @@ class SystemIndexChecker:
         rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in refused)
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
-    async def exclude_protected_indices(self, plan: ReindexPlan) -> ReindexPlan:
+    async def exclude_protected_indices(self, plan: ReindexPlan, observation: Observation) -> ReindexPlan:
         """Return the plan without the copies of indices that the security plugin may protect, with a finding for each.
 
         A copy under a new name would not be protected, so other users could read it. Only the nodes' settings tell
-        which indices these are, because the admin certificate can read them all.
+        which indices these are, because the admin certificate can read them all, and so can a privileged role.
         """
+        if (api := self._engine.system_indices) is None or not (plan.rebuilds and has_security_plugin(observation)):
+            return plan
         await self._read_settings()
         nodes = self._settings.values()
         copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming]
         protected = {name: _PROTECTED for name in copied if is_protected_index(name, nodes)}
-        if all(node.unknown_reason for node in nodes):
+        if all(node.unknown_reason for node in nodes) and await api.is_unrestricted():
             unknown = CopyObstacle(
                 "it may be protected, and a copy under a new name would not be",
                 f"the security plugin's settings are unknown: {next(iter(nodes)).unknown_reason}",
@@ -133,11 +135,6 @@ class SystemIndexChecker:
                 return node.name, StartupSettings(unknown_reason=error.explanation)
 
         self._settings = self._settings or dict(await map_concurrently(self._cluster.nodes, read_node_settings))
-
-
-async def can_read_protected_indices(engine: Engine, observation: Observation) -> bool:
-    api = engine.system_indices
-    return api is not None and has_security_plugin(observation) and await api.is_unrestricted()
 
 
 async def find_unfinished_rebuilds(database: Database, cluster: Cluster, engine: Engine) -> tuple[Rebuild, ...]:

@@ -51,6 +51,7 @@ class ReindexPlanDocument(Document):
     )
     repository: str = Field(description="Where the snapshot before the rebuild goes; empty if none is taken")
     snapshot_blocker: FindingDocument | None = Field(description="Why that snapshot is impossible, which blocks")
+    renamed: dict[str, str] = Field(description="The name of each index that is already rebuilt, by its original name")
 
 
 @router.post(
@@ -77,3 +78,17 @@ async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
     options = body.model_dump(exclude={"image"})
     return OperationDocument.model_validate(await caller.service.reindexing.start(caller.cluster, image, **options))
+
+
+@router.get("", summary="Shows the running or latest rebuild")
+@authorize_as(ReindexService.show_latest)
+async def show_reindex(caller: ClusterDep) -> OperationDocument:
+    """Return the latest rebuild that was not part of an upgrade. It is `RUNNING` until its cleanup ends."""
+    return OperationDocument.model_validate(await caller.service.reindexing.show_latest(caller.cluster))
+
+
+@router.post("/abort", summary="Stops the running rebuild", status_code=202)
+@authorize_as(ReindexService.abort)
+async def abort_reindex(caller: ClusterDep) -> OperationDocument:
+    """Stop the rebuild. It ends once its indices accept writes again. Those that are already rebuilt stay so."""
+    return OperationDocument.model_validate(await caller.service.reindexing.abort(caller.cluster))

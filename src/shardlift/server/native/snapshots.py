@@ -85,7 +85,18 @@ class SuspensionDocument(Document):
 
     index: str = Field(description="The restored index")
     policy: str = Field(description="The ILM or ISM policy")
-    resume: str = Field(description="The request that resumes the policy, which then deletes the index")
+    resume: str = Field(description="The request that resumes the policy, or two for ISM. It then deletes the index")
+    conditions: list[str] = Field(description="Conditions of the deletion that Shardlift cannot evaluate")
+    is_write_index: bool = Field(description="Whether its alias or data stream no longer rolls over")
+
+
+class UnmanagedIndexDocument(Document):
+    """A restored index that cannot continue its ISM policy, and has none."""
+
+    index: str = Field(description="The restored index")
+    policy: str = Field(description="The policy that it had")
+    reason: str = Field(description="Why it cannot continue")
+    is_write_index: bool = Field(description="Whether its alias or data stream no longer rolls over")
 
 
 class DroppedFilterDocument(Document):
@@ -119,6 +130,7 @@ class BegunDocument(Document):
         "report.not_needed", "Saved objects that these indices do not need"
     )
     suspended: list[SuspensionDocument] = make_nested_field("report.suspended", "Lifecycle policies that it suspended")
+    unmanaged: list[UnmanagedIndexDocument] = make_nested_field("report.unmanaged", "Indices that lost their policy")
     dropped_filters: list[DroppedFilterDocument] = make_nested_field(
         "report.dropped_filters", "Allocation filters that it dropped"
     )

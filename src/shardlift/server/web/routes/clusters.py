@@ -1,7 +1,6 @@
 """Web UI routes for one cluster: status, repairs, upgrade path, snapshots, index rebuilds and removal."""
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import urlencode
@@ -11,19 +10,19 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
-from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Progress
 from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
-from shardlift.model.reindexing import RebuildResult
 from shardlift.model.restore import RestoreReport
 from shardlift.polling.monitor import FRESH_S
+from shardlift.reindex.service import ReindexService
 from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content, render_full_page
-from shardlift.server.web.routes.jobs import WebJob, get_web_job, track_job
+from shardlift.server.web.routes.jobs import WebJob, track_job
 from shardlift.server.web.routes.tasks import build_card_context, render_actions_page
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import build_node_rows
@@ -276,8 +275,8 @@ async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
 
 @router.get("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)
-async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", job: str = "") -> HTMLResponse:
-    """Show the old indices. `job` is the operation of a rebuild that has just ended."""
+async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLResponse:
+    """Show the old indices, and the results of the latest rebuild."""
     cluster = await visit.load_cluster(name)
     service = visit.service
     plan = None
@@ -292,10 +291,8 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", job: str 
     except ShardliftError as error:
         form.add_error(visit, error, "image")
     may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
-    results: tuple[RebuildResult, ...] = ()
-    with suppress(NotFoundError):  # the server has restarted since
-        if job and get_web_job(visit, job).cluster_id == cluster.id:
-            results = (await service.operations.show_own_operation(job)).results
+    latest = await service.reindexing.find_latest(cluster)
+    results = latest.results if latest else ()
     return form.render_page(
         visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, results=results, may_rebuild=may_rebuild
     )
@@ -304,6 +301,14 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", job: str 
 def _parse_rebuild_options(given: Mapping[str, str]) -> dict[str, Any]:
     system_indices, no_snapshot, repository = (given.get(key, "") for key in _REBUILD_FIELDS)
     return {"system_indices": system_indices == "yes", "snapshot": no_snapshot != "yes", "repository": repository}
+
+
+@router.post("/clusters/{name}/rebuild/stop")
+@authorize_as(ReindexService.abort)
+async def stop_rebuild(visit: VisitorDep, name: str) -> Response:
+    cluster = await visit.load_cluster(name)
+    await visit.service.reindexing.abort(cluster)
+    return redirect_after_change(visit, f"/clusters/{cluster.id}")
 
 
 @router.post("/clusters/{name}/rebuild")
@@ -321,7 +326,7 @@ async def rebuild(visit: VisitorDep, name: str, image: str = "") -> Response:
     job = WebJob(
         f"Rebuilding the old indices of {cluster.name}",
         f"{here}/rebuild?{query}",
-        lambda ended: f"{here}/rebuild?{query}&job={ended.id}",
+        lambda _: f"{here}/rebuild?{query}",
         cluster.id,
     )
     return await track_job(visit, operation, job)

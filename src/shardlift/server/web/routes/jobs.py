@@ -6,9 +6,11 @@ server process that started them.
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import cast
 
 from fastapi import APIRouter
+from fastapi.responses import RedirectResponse
 from starlette.responses import Response
 
 from shardlift.access.audit import ACCEPTED, get_audit_entry, set_audit_action
@@ -92,6 +94,12 @@ def _get_job_cache(visit: Visitor) -> Cache[str, WebJob]:
 @register_live_route(router, "/jobs/{operation_id}")
 @authorize_as(Operations.show_own_operation)
 async def show_job(visit: VisitorDep, operation_id: str) -> Response:
+    if (
+        _get_job_cache(visit).get(operation_id) is None
+    ):  # a rebuild outlives the server, and shows on its cluster's page
+        cluster_id = await visit.service.reindexing.find_cluster_id(operation_id, visit.user.project_id)
+        if cluster_id is not None:
+            return RedirectResponse(f"/clusters/{cluster_id}", HTTPStatus.SEE_OTHER)
     job = get_web_job(visit, operation_id)
     service = visit.service
 

@@ -19,6 +19,7 @@ _ACTION_URLS: Mapping[ActionKind, tuple[str, bool]] = {
     ActionKind.RESUME_PATH: ("/clusters/{cluster}/path/resume", True),
     ActionKind.REBUILD_FOR_PATH: ("/clusters/{cluster}/path/rebuild", True),
     ActionKind.REBUILD_INDICES: ("/clusters/{cluster}/rebuild", False),
+    ActionKind.STOP_REBUILD: ("/clusters/{cluster}/rebuild/stop", True),
     ActionKind.START_NODES: ("/clusters/{cluster}/start", True),
     ActionKind.TAKE_SNAPSHOT: ("/clusters/{cluster}/snapshots", False),
     ActionKind.ENABLE_ALLOCATION: ("/clusters/{cluster}/allocation", True),

@@ -1,0 +1,142 @@
+"""Requests to OpenSearch's Index State Management (ISM) plugin.
+
+Sources: `ManagedIndexMetaData`, `ManagedIndexRunner` and the transport actions of the index-management plugin.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from http import HTTPStatus
+
+from shardlift.engine.calls import NAMES_PER_CHANGE, Call, Requester, join_names, split_names
+from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.transport import Json
+from shardlift.model.cluster_objects import Body
+from shardlift.model.ism import TRANSITION, IsmPolicy, IsmPosition, IsmResumption, IsmState
+
+_EXTRA_TIMEOUT_S = 50.0
+_SEARCH_SIZE_MAX = "10000"
+_NO_POLICY = "does not have a policy"
+# The last step of each action that has several.
+_LAST_STEPS = {
+    "force_merge": "wait_for_force_merge",
+    "rollup": "wait_for_rollup_completion",
+    "shrink": "wait_for_shrink_step",
+    "snapshot": "wait_for_snapshot",
+    "transform": "wait_for_transform_completion",
+}
+# The response without the plugin, for a missing index, and to `show_policy` before OpenSearch 1.3.
+_BAD_REQUEST = frozenset({400})
+
+ISM_POLICIES = Call("GET", "/_plugins/_ism/policies", {"size": _SEARCH_SIZE_MAX}, accepted_statuses=_BAD_REQUEST)
+ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": _SEARCH_SIZE_MAX}, extra_timeout_s=_EXTRA_TIMEOUT_S)
+
+Versions = Mapping[str, tuple[int, int]]
+"""The sequence number and the primary term of a policy's document, by policy or by index."""
+
+
+class RestIsm:
+    """Implementation of `engine.protocol.IsmApi`."""
+
+    def __init__(self, fetch: Requester) -> None:
+        self._fetch = fetch
+
+    async def has_policies(self) -> bool:
+        policies, _ = await self._fetch(ISM_POLICIES, parse_policies)
+        return bool(policies)
+
+    async def read(self, index: str = "") -> IsmState:
+        policies, current = await self._fetch(ISM_POLICIES, parse_policies)
+        if not policies:
+            return IsmState()
+        positions, used = await self._fetch(build_explain_call(index) if index else ISM_MANAGED, parse_positions)
+        # An index keeps the version of the policy that it has started with.
+        differs: dict[object, bool] = {}
+        for name, version in used.items():
+            policy = positions[name].policy
+            if current.get(policy, version) == version:
+                continue
+            if version not in differs:
+                own = await self._fetch(build_explain_call(name, show_policy=True), parse_shown_policy)
+                differs[version] = own is None or IsmPolicy(own).outline != IsmPolicy(policies[policy]).outline
+            positions[name] = replace(positions[name], is_outdated=differs[version])
+        return IsmState(policies, positions)
+
+    async def detach(self, indices: Sequence[str]) -> None:
+        await self._change("remove", indices, None)
+
+    async def resume(self, indices: Sequence[str], resumption: IsmResumption) -> None:
+        await self.detach(indices)
+        await self._change("add", indices, {"policy_id": resumption.policy})
+        if not resumption.is_default_state:  # ISM first runs a whole interval later, and then starts in this state
+            await self._change(
+                "change_policy", indices, {"policy_id": resumption.policy, "state": resumption.states[0]}
+            )
+
+    async def _change(self, action: str, indices: Sequence[str], body: Body | None) -> None:
+        for batch in split_names(indices, NAMES_PER_CHANGE):
+            reasons = await self._fetch(build_assignment_call(action, batch, body), parse_failure_reasons)
+            if problems := sorted(reason for reason in reasons if _NO_POLICY not in reason):
+                raise ChangeRefusedError("; ".join(problems), status=HTTPStatus.BAD_REQUEST.value)
+
+
+def build_explain_call(index: str, *, show_policy: bool = False) -> Call:
+    params = {"show_policy": "true"} if show_policy else {}
+    return Call("GET", f"/_plugins/_ism/explain/{join_names([index])}", params, accepted_statuses=_BAD_REQUEST)
+
+
+def build_assignment_call(action: str, indices: Collection[str], body: Body | None) -> Call:
+    return Call("POST", f"/_plugins/_ism/{action}/{join_names(indices)}", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S)
+
+
+def parse_policies(body: Json) -> tuple[dict[str, Body], Versions]:
+    entries = body.get("policies", ())
+    return (
+        {entry["_id"]: {"policy": entry["policy"]} for entry in entries},
+        {entry["_id"]: (entry["_seq_no"], entry["_primary_term"]) for entry in entries},
+    )
+
+
+def parse_positions(body: Json) -> tuple[dict[str, IsmPosition], Versions]:
+    """Return the position of each managed index, and the policy version of those that ISM is working on."""
+    entries = {name: entry for name, entry in body.items() if isinstance(entry, dict) and entry.get("policy_id")}
+    return (
+        {name: _parse_position(entry) for name, entry in entries.items()},
+        {
+            name: (entry["policy_seq_no"], entry["policy_primary_term"])
+            for name, entry in entries.items()
+            if "policy_seq_no" in entry and not entry.get("policy_completed")
+        },
+    )
+
+
+def _parse_position(entry: Json) -> IsmPosition:
+    policy = entry["policy_id"]
+    if entry.get("policy_completed"):
+        return IsmPosition(policy, is_completed=True)
+    state, action, step = (entry.get(part, {}) for part in ("state", "action", "step"))
+    has_failed = bool(action.get("failed") or entry.get("retry_info", {}).get("failed"))
+    if entry.get("transition_to"):
+        return IsmPosition(policy, entry["transition_to"], has_failed=has_failed)
+    name = action.get("name", "")
+    is_last_step = name not in _LAST_STEPS or _LAST_STEPS[name] == step.get("name")
+    is_finished = name == TRANSITION or (is_last_step and step.get("step_status") == "completed")
+    return IsmPosition(
+        policy,
+        state.get("name", ""),
+        name,
+        action.get("index", 0),
+        state.get("start_time"),
+        None if is_finished else action.get("start_time"),
+        has_failed,
+    )
+
+
+def parse_shown_policy(body: Json) -> Body | None:
+    """Return the version of its policy that the explained index runs, or None if the response lacks it."""
+    entries = (entry for entry in body.values() if isinstance(entry, dict))
+    return next(({"policy": entry["policy"]} for entry in entries if "policy" in entry), None)
+
+
+def parse_failure_reasons(body: Json) -> set[str]:
+    """Return the failure reasons in a response. ISM returns status 200 even if the operation failed."""
+    return {failure["reason"] for failure in body["failed_indices"]}

@@ -1,0 +1,140 @@
+"""The changes with which restored indices continue their lifecycle policies, or are protected from them.
+
+Indices that need the same change share their requests. A failure is reported with its remedy.
+"""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError
+from shardlift.messages.quoting import quote_name, request
+from shardlift.model import ClusterSettings
+from shardlift.model.cluster_objects import ILM_POLICY, INDEXING_COMPLETE, ClusterObjects
+from shardlift.model.ism import ISM_OFF, ROLLOVER_SKIP, IsmResumption
+from shardlift.model.reindexing import BLOCK_RECORD, UNBLOCKING
+from shardlift.model.restore import MissingDependency, Suspension, UnmanagedIndex
+from shardlift.planning.ism_resumption import format_resume_requests
+from shardlift.planning.reindex.policies import is_replacing_index
+from shardlift.planning.restore.ism import IsmDecision
+from shardlift.planning.restore.lifecycle import DueIndex, iter_due_indices, list_former_write_indices
+from shardlift.store.leases import Lease
+
+
+@dataclass
+class PolicyKeeper:
+    """Changes the policies of restored indices. `advise_repetition` returns the remedy for an error's status.
+
+    `unsafe_policies`: the ILM policies that would delete an index, each with the error of the failed suspension.
+    """
+
+    engine: Engine
+    lease: Lease
+    advise_repetition: Callable[[int | None], str]
+    suspended: list[Suspension] = field(default_factory=list)
+    unmanaged: list[UnmanagedIndex] = field(default_factory=list)
+    missing: list[MissingDependency] = field(default_factory=list)
+    unsafe_policies: dict[str, EngineError] = field(default_factory=dict)
+
+    async def find_due_indices(
+        self, names: Sequence[str], saved: ClusterObjects, current: ClusterObjects, now_ms: int
+    ) -> list[DueIndex]:
+        settings = await self.engine.fetch_settings() if current.stream_retentions else ClusterSettings({}, {})
+        return list(iter_due_indices(names, saved, current, settings, now_ms))
+
+    async def suspend_deletions(self, due: Sequence[DueIndex]) -> None:
+        """Keep ILM and the lifecycles of data streams from deleting these indices."""
+        groups = defaultdict[frozenset[tuple[str, str | None]], list[DueIndex]](list)
+        for entry in due:
+            groups[frozenset(entry.suspension.items())].append(entry)
+        for entries in groups.values():
+            names, settings = [entry.index for entry in entries], entries[0].suspension
+            error = await self._try_change(partial(self.engine.restores.put_settings, names, settings))
+            for entry in entries:
+                if error is None:
+                    resume = request("PUT {}/_settings", entry.index, body=dict(entry.resumption))
+                    self.suspended.append(Suspension(entry.index, entry.policy, resume, (), entry.is_write_index))
+                    continue
+                self.unsafe_policies[entry.policy] = error
+                remedy = request("PUT {}/_settings", entry.index, body=dict(settings))
+                if settings.keys() == {ILM_POLICY}:
+                    remedy = request("POST {}/_ilm/remove", entry.index)
+                self._report_danger(entry.index, entry.policy, error, remedy)
+
+    async def lift_rebuild_blocks(self, names: Sequence[str], current: ClusterObjects) -> None:
+        """Allow writes to the indices that the snapshot has saved during their rebuild."""
+        blocked = [
+            name
+            for name in names
+            if BLOCK_RECORD in (links := current.indices[name]).settings and not is_replacing_index(links.policy_step)
+        ]
+        await self._put_settings(blocked, UNBLOCKING, "write_block", "it still has the write block of a rebuild")
+
+    async def end_awaited_rollovers(self, names: Sequence[str], current: ClusterObjects) -> None:
+        """Let ILM continue with the indices whose series has moved on since the snapshot."""
+        former = list_former_write_indices(names, current)
+        await self._put_settings(former, {INDEXING_COMPLETE: "true"}, "ilm_step", "ILM will fail to roll it over")
+
+    async def apply_ism_decisions(self, decisions: Sequence[IsmDecision]) -> None:
+        await self._detach_policies([entry for entry in decisions if entry.is_due or entry.obstacle])
+        skipping = [entry.index for entry in decisions if entry.resumption and entry.resumption.skips_rollover]
+        problem = "it cannot continue its ISM policy"
+        await self._put_settings(skipping, {ROLLOVER_SKIP: "true"}, "ism_assignment", problem)
+        failed = {entry.name for entry in self.missing}
+        groups = defaultdict[IsmResumption, list[str]](list)
+        continuing = [
+            entry for entry in decisions if entry.resumption and not entry.is_due and entry.index not in failed
+        ]
+        for entry in continuing:
+            if entry.resumption and not entry.keeps_position:
+                groups[entry.resumption].append(entry.index)
+        for resumption, names in groups.items():
+            if error := await self._try_change(partial(self.engine.ism.resume, names, resumption)):
+                self._report_failure(names, "ism_assignment", problem, error)
+                failed.update(names)
+        # An index that the policy creates by a shrink would inherit the exemption.
+        managed = [entry.index for entry in continuing if entry.index not in failed]
+        await self._put_settings(managed, dict.fromkeys(ISM_OFF), "ism_assignment", "it is still exempt from templates")
+
+    async def _detach_policies(self, decisions: Sequence[IsmDecision]) -> None:
+        attached = [entry.index for entry in decisions if entry.is_attached]
+
+        async def detach() -> None:
+            await self.engine.restores.put_settings(attached, ISM_OFF)
+            await self.engine.ism.detach(attached)
+
+        error = await self._try_change(detach) if attached else None
+        for entry in decisions:
+            index, policy = entry.index, entry.policy
+            if error is not None and entry.is_attached:
+                remedy = request("PUT {}/_settings", index, body=ISM_OFF) + ", then "
+                self._report_danger(index, policy, error, remedy + request("POST _plugins/_ism/remove/{}", index))
+            elif entry.resumption is None:
+                self.unmanaged.append(UnmanagedIndex(index, policy, entry.obstacle, entry.is_write_index))
+            else:
+                resume = format_resume_requests(index, entry.resumption)
+                self.suspended.append(Suspension(index, policy, resume, entry.unknown, entry.is_write_index))
+
+    async def _put_settings(
+        self, names: Sequence[str], settings: Mapping[str, object], kind: str, problem: str
+    ) -> None:
+        if names and (error := await self._try_change(partial(self.engine.restores.put_settings, names, settings))):
+            self._report_failure(names, kind, problem, error)
+
+    def _report_failure(self, names: Sequence[str], kind: str, problem: str, error: EngineError) -> None:
+        reason, remedy = f"{problem}: {error.message}", self.advise_repetition(error.status)
+        self.missing += [MissingDependency(kind, name, reason, remedy) for name in names]
+
+    def _report_danger(self, index: str, policy: str, error: EngineError, remedy: str) -> None:
+        reason = f"the policy {quote_name(policy)} may be about to delete it: {error.message}"
+        self.missing.insert(0, MissingDependency("lifecycle_suspension", index, reason, "immediately send " + remedy))
+
+    async def _try_change(self, change: Callable[[], Awaitable[None]]) -> EngineError | None:
+        self.lease.check()
+        try:
+            await change()
+        except EngineError as error:
+            return error
+        return None

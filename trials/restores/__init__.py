@@ -1,0 +1,1 @@
+"""Trials of restores into a cluster with ISM policies, and of the weeks that follow them."""
