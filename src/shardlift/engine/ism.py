@@ -16,6 +16,7 @@ from shardlift.model.ism import TRANSITION, IsmPolicy, IsmPosition, IsmResumptio
 _EXTRA_TIMEOUT_S = 50.0
 _SEARCH_SIZE_MAX = "10000"
 _NO_POLICY = "does not have a policy"
+_HAS_POLICY = "already has a policy"
 # The last step of each action that has several.
 _LAST_STEPS = {
     "force_merge": "wait_for_force_merge",
@@ -62,21 +63,25 @@ class RestIsm:
         return IsmState(policies, positions)
 
     async def detach(self, indices: Sequence[str]) -> None:
-        await self._change("remove", indices, None)
+        await self._change("remove", indices, None, tolerated=_NO_POLICY)
 
     async def resume(self, indices: Sequence[str], resumption: IsmResumption) -> None:
+        """ISM first runs a whole interval after it has attached a policy. Until then, a change takes effect at once."""
         await self.detach(indices)
-        await self._change("add", indices, {"policy_id": resumption.policy})
-        if not resumption.is_default_state:  # ISM first runs a whole interval later, and then starts in this state
-            await self._change(
-                "change_policy", indices, {"policy_id": resumption.policy, "state": resumption.states[0]}
-            )
+        body = {"policy_id": resumption.policy}
+        has_lost_to_template = await self._change("add", indices, body, tolerated=_HAS_POLICY)
+        if has_lost_to_template or not resumption.is_default_state:
+            await self._change("change_policy", indices, body | {"state": resumption.states[0]})
 
-    async def _change(self, action: str, indices: Sequence[str], body: Body | None) -> None:
+    async def _change(self, action: str, indices: Sequence[str], body: Body | None, tolerated: str = "") -> bool:
+        """Return whether the request has failed for an index, with the `tolerated` reason."""
+        has_failures = False
         for batch in split_names(indices, NAMES_PER_CHANGE):
             reasons = await self._fetch(build_assignment_call(action, batch, body), parse_failure_reasons)
-            if problems := sorted(reason for reason in reasons if _NO_POLICY not in reason):
+            if problems := sorted(reason for reason in reasons if not (tolerated and tolerated in reason)):
                 raise ChangeRefusedError("; ".join(problems), status=HTTPStatus.BAD_REQUEST.value)
+            has_failures = has_failures or bool(reasons)
+        return has_failures
 
 
 def build_explain_call(index: str, *, show_policy: bool = False) -> Call:

@@ -68,6 +68,11 @@ async def set_indices_closed(changes: ChangeSender, indices: Sequence[str], *, c
     await changes.send(change, lambda: restores.set_closed(indices, closed=closed), is_applied)
 
 
+def _format_open_request(indices: Sequence[str]) -> str:
+    placeholders = ",".join(["{}"] * len(indices))
+    return request(f"POST {placeholders}/_open", *indices)
+
+
 def _format_indices(indices: Sequence[str]) -> str:
     return format_names([*map(quote_name, indices)])
 
@@ -189,7 +194,7 @@ class OverwriteGuard:
             yield
         except ShardliftError as error:
             if stuck := [batch for batch in closed if not await self._reopen_indices(batch)]:
-                requests = (request("POST " + ",".join(["{}"] * len(batch)) + "/_open", *batch) for batch in stuck)
+                requests = (_format_open_request(batch) for batch in stuck)
                 names = _format_indices([index for batch in stuck for index in batch])
                 error.remedy = advise("{} may still be closed: {}", names, join_remedies(" and ", requests))
             raise

@@ -83,6 +83,8 @@ class PolicyKeeper:
         problem = "it cannot continue its ISM policy"
         await self._put_settings(skipping, {ROLLOVER_SKIP: "true"}, "ism_assignment", problem)
         failed = {entry.name for entry in self.missing}
+        # Their printed requests would lead to a failed rollover.
+        self.suspended = [entry for entry in self.suspended if entry.index not in failed.intersection(skipping)]
         groups = defaultdict[IsmResumption, list[str]](list)
         continuing = [
             entry for entry in decisions if entry.resumption and not entry.is_due and entry.index not in failed

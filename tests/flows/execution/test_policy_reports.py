@@ -64,11 +64,18 @@ async def test_approval_names_a_pin_that_idle_ism_cannot_release(lab, wording) -
 
 
 @pytest.mark.slow
-async def test_idle_time_of_ism_starts_with_the_new_process(lab) -> None:
+async def test_idle_time_of_ism_excludes_when_the_canary_was_down(lab) -> None:
     manage_with_ism(lab.world, "index-1")
-    for node in lab.world.nodes.values():
-        node.hung = True  # its stop takes minutes
-    assert "ISM has been idle for less than a minute" in (await summarize_approval(lab)).detail
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(canary=True))
+
+    async with lab.run_tasks_in_background():
+        await lab.wait_until_blocked(task, WaitKind.APPROVAL)
+        await lab.clock.sleep(1800)
+        canary = lab.world.nodes[task.total[0]]
+        lab.world.stop(canary)
+        lab.world.start(canary)
+        await lab.clock.sleep(130)
+        assert "ISM has been idle for 2 minutes" in (await summarize(lab)).detail
 
 
 @pytest.mark.slow

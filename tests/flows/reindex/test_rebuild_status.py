@@ -1,7 +1,11 @@
 """A running rebuild shows in the status and in other checks, can be stopped, and leaves a record of its renames."""
 
+from contextlib import closing
+
 import pytest
 
+from shardlift.cli.connection.in_process import InProcessConnection
+from shardlift.cli.connection.session import Session
 from shardlift.errors import BusyError
 from shardlift.model import Version
 from shardlift.model.requests import RestartRequest
@@ -74,10 +78,13 @@ async def test_plan_lists_the_finished_renames_from_the_cluster(lab) -> None:
 @pytest.mark.slow
 def test_rebuild_without_a_process_is_reported_and_stopped_by_task_abort(books, fast_home) -> None:
     backdate_indices_on_disk(fast_home)
-    books("reindex", "books", "--for", "opensearch:3.4.0", "--no-snapshot", "--yes", submit_only=True)
+    with closing(InProcessConnection()) as connection:  # its event loop ends with the request
+        body = {"image": "opensearch:3.4.0", "snapshot": False}
+        Session(connection).get_client().post("clusters", "books", "reindex", body=body)
     _, status, _ = books("status", "books")
     assert "No process is running the rebuild of books" in status
     assert "shardlift reindex books --for opensearch:3.4.0" in status
     code, _, errors = books("task", "abort", "books")
-    assert (code, "Stopped the rebuild of books" in errors) == (0, True)
+    assert code == 0, errors
+    assert "Stopped the rebuild of books" in errors
     assert "The last rebuild was stopped" in books("status", "books")[1]

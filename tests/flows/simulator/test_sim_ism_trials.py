@@ -11,7 +11,10 @@ __all__ = ["template"]
 
 pytestmark = pytest.mark.slow
 
+# In 8000201, a rollover cannot be skipped at first. In 8000211, a template attaches a policy between two requests.
+RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211)
 
-@pytest.mark.parametrize("seed", [*range(8_000_000, 8_000_012), *range(5_004_000, 5_004_004), 5_024_000, 1_024_001])
+
+@pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, 1_024_001])
 def test_indices_keep_their_policies(seed: int, tmp_path: Path, template: Path) -> None:
     assert run_trial(seed, tmp_path, template).violations == ()

@@ -50,10 +50,11 @@ _FAILED_POLICY = (
 )
 _UNDO, _SIMULATED = "unit/reindex/test_undo.py::", "it runs only on the simulator"
 _ARCHIVED = f"{_REAL}test_printed_requests_remove_archived_cluster_settings"
-_RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of which no build is available"
+_RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, which the archives for tests lack"
 _DELETED = f"{_RESTORES}test_restoring_indices_creates_only_their_dependencies"
 _DAMAGED = f"{_RESTORES}test_damaged_index_is_replaced_after_safety_snapshot"
 _ILM = f"{_RESTORES}test_ilm_is_suspended_only_for_indices_it_would_delete"
+_ISM_REBUILD, _ISM_RESTORE = "unit/reindex/test_ism_handover.py::", "unit/restores/test_restored_policies.py::"
 _EXISTING = "long/engines/test_existing_problems.py::"
 _SKIPPED = "long/hosts/test_diagnosis.py::test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps"
 _PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_data_requires_installed_version"
@@ -88,10 +89,14 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "copy_evidence.find_search_pipeline_obstacle": VerifiedRemedy(
         1, "real/test_filtered_accounts.py::test_index_rebuild_requires_unfiltered_account"
     ),
-    "ism_takeover.find_obstacle": VerifiedRemedy(
-        1,
-        "unit/reindex/test_refused_indices.py::test_index_is_refused_if_ism_template_matches_its_copy",
-        but=_SIMULATED,
+    "ism_handover.find_obstacle": VerifiedRemedy(
+        3, f"{_ISM_REBUILD}test_index_is_refused_until_the_advice_is_followed", _SIMULATED
+    ),
+    "ism_handover._require_exemption": VerifiedRemedy(
+        1, f"{_ISM_REBUILD}test_unreadable_policies_need_an_exemption", _SIMULATED
+    ),
+    "handover._resume_ism_policy": VerifiedRemedy(
+        1, f"{_ISM_REBUILD}test_refused_assignment_is_a_warning_with_requests_that_work", "the setting, and a real ISM"
     ),
     "old_indices.alternatives": VerifiedRemedy(1, _RUNBOOK),
     "archived_settings.no_archived_settings": VerifiedRemedy(3, _ARCHIVED),
@@ -140,7 +145,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "removed_settings._advise_static_setting_removal": VerifiedRemedy(3),
     "policies.advise_on_pin": VerifiedRemedy(2, _FAILED_POLICY),
     "policies.advise_release": UnverifiedRemedy(4, "it needs ISM, or a real ILM on nodes of two versions"),
-    "policies._advise_policy_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
+    "policies.format_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
     "replica_balance.check_replica_balance": VerifiedRemedy(1),
     "rule_input.format_index_setting_request": VerifiedRemedy(1, _UPGRADED),
     "rule_input.format_cluster_setting_request": VerifiedRemedy(1, _RUNBOOK),
@@ -212,8 +217,17 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "undo_log.__init__": VerifiedRemedy(1, _ARCHIVED),
     # Requests printed by snapshot restores
     "aliases.as_request": VerifiedRemedy(1, f"{_RESTORES}test_restore_without_restore_role_reports_skipped_objects"),
-    "lifecycle.format_resume_request": VerifiedRemedy(2, _ILM, but=_NO_ISM),
-    "lifecycle.format_suspend_request": VerifiedRemedy(3, _ILM, but=_NO_ISM),
+    "policies.suspend_deletions": VerifiedRemedy(3, _ILM, but="the retention of a data stream"),
+    "policies._detach_policies": UnverifiedRemedy(2, "it needs an ISM that refuses the account"),
+    "ism_resumption.format_resume_requests": VerifiedRemedy(
+        2, f"{_ISM_RESTORE}test_due_policy_is_suspended_once_and_resumes_as_printed", _SIMULATED
+    ),
+    "remedies.explain_endangered_indices": UnverifiedRemedy(1, "it needs an ILM index whose policy is missing"),
+    "remedies.warn_about_disabled_schedule": UnverifiedRemedy(1, _MODULE.format("of snapshot management")),
+    "remedies.warn_about_skipped_schedule": UnverifiedRemedy(1, _MODULE.format("of SLM")),
+    "plan._require_no_later_copies": VerifiedRemedy(
+        1, "unit/restores/test_rebuilt_names.py::test_original_is_restored_after_the_advised_deletion", _SIMULATED
+    ),
     "remedies.report_detached_index": VerifiedRemedy(
         2, f"{_RESTORES}test_backing_indices_are_replaced_inside_their_data_stream", but="Elasticsearch's data streams"
     ),
@@ -222,7 +236,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
     "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
-    "overwrite.close_replaced_indices": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
+    "overwrite._format_open_request": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
     # Commands on hosts
     "host_commands._iter_apt_install": VerifiedRemedy(1, _CONTRACT),
     "host_commands._iter_demo_guard": VerifiedRemedy(1, _CONTRACT),

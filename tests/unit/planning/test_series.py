@@ -65,6 +65,11 @@ def test_any_other_evident_series_is_refused_with_a_request(case: str, wording) 
     assert [obstacle.reason, obstacle.evidence, obstacle.remedy] == wording
 
 
+def test_reason_is_the_same_for_all_series_so_that_their_findings_are_merged() -> None:
+    indices = [IndexBody(f"{alias}-000001", aliases={alias: EXPLICIT}) for alias in ("orders", "logs")]
+    assert len({build_series_obstacle(index, decide(index).refusal, index).reason for index in indices}) == 1
+
+
 def test_series_is_refused_if_its_template_lacks_an_alias_that_its_indices_share() -> None:
     index = IndexBody("orders-000002", aliases={"orders": EXPLICIT, "all-orders": {}})
     assert decide(index, **ROLLED_OVER).refusal.missing_aliases == ("all-orders",)

@@ -48,6 +48,7 @@ CHANGED_BEHAVIOR = {
     "Text files must be UTF-8": "tests/unit/engine/test_file_formats.py",
     "Undocumented forms are rejected": "tests/unit/model/test_values_times.py",
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
+    "Rebuilt and restored indices continue their ISM policy": "tests/unit/restores/test_restored_policies.py",
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
     "Upgrades and rebuilds take a snapshot": "tests/flows/snapshots/test_snapshot_stage.py",
     "A late approval waits for a snapshot": "tests/flows/snapshots/test_approval_snapshot.py",

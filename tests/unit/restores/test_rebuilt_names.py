@@ -9,7 +9,7 @@ from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.patterns import add_rebuilt_indices
 from shardlift.simulator import snapshots
 from shardlift.simulator.entities import IndexSpec
-from tests.support.clusters.rebuilds import NEW, OLD, REBUILD, crash_before, create_rebuilder
+from tests.support.clusters.rebuilds import NEW, OLD, REBUILD, crash_before, create_rebuilder, follow_advice
 
 VIRTUAL_TIME = True
 
@@ -81,6 +81,15 @@ async def test_unfinished_copy_does_not_replace_the_finished_one(lab, saved: str
     with pytest.raises(RefusedError) as raised:
         await restore(lab, NEW, replace=True)
     assert f"{raised.value.message}\n{raised.value.remedy}" == wording
+
+
+async def test_original_is_restored_after_the_advised_deletion(lab) -> None:
+    await take_snapshot(lab)
+    await create_rebuilder(lab).rebuild_index(REBUILD)
+    with pytest.raises(RefusedError) as raised:
+        await restore(lab, OLD)
+    await follow_advice(lab, raised.value.remedy.rpartition("; or first ")[2])
+    assert list((await restore(lab, OLD)).plan.indices) == [OLD]
 
 
 async def test_unfinished_copy_is_no_backup(lab) -> None:

@@ -76,6 +76,13 @@ def test_advice_for_a_version_in_between_is_withheld_first_and_given_at_the_appr
     assert summarize_two_hops((), (advice,)).afterward == ()
 
 
+def test_request_that_old_nodes_would_reject_is_withheld_until_the_end() -> None:
+    request = 'PUT _cluster/settings {"persistent": {"a": "1"}}'
+    finding = make_warning("a default changes", afterward=f"send {request}", commands=(request,))
+    at_approval = summarize_two_hops((), (finding,), status=TaskStatus.RUNNING)
+    assert [step.commands for step in at_approval.afterward] == [()]
+
+
 def test_changes_list_the_edits_of_all_hops() -> None:
     first, second = (
         (make_warning("edits", topic=FindingTopic.CONFIGURATION_EDITS, details=(f"a.yml: remove {key}",)),)

@@ -97,11 +97,11 @@ def abort_rebuild(session: Session, cluster: str, *, as_json: bool) -> int:
     client.post("clusters", cluster, "reindex", "abort")
     print_notice("stopping the rebuild, and allowing writes again; a swap that was already sent is completed ...")
     with session.run_cluster_tasks(cluster_id):  # without a server, nothing else would do that
-        deadline = Deadline(_ABORT_TIMEOUT_S)
-        while (operation := client.get("clusters", cluster, "reindex"))[
-            "status"
-        ] == "RUNNING" and not deadline.has_expired():
-            time.sleep(_POLL_INTERVAL_S)
+        deadline = Deadline(_ABORT_TIMEOUT_S, time.monotonic)
+        operation = client.get("clusters", cluster, "reindex")
+        while operation["status"] == "RUNNING" and not deadline.has_expired():
+            client.sleep(_POLL_INTERVAL_S)
+            operation = client.get("clusters", cluster, "reindex")
     if as_json:
         print_json(operation)
     elif operation["status"] == "RUNNING":

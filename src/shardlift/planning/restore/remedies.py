@@ -92,6 +92,6 @@ def warn_about_unfinished_copies(skipped: Iterable[str], contents: SnapshotConte
     """Return a warning for the unfinished copies whose originals the snapshot lacks too."""
     names = IndexNames(contents.indices)
     lost = format_names([quote_name(name) for name in sorted(skipped) if not names.list_earlier(name)])
-    return [f"the snapshot was taken during the rebuild of {lost}, so a restore skips that incomplete data"] * bool(
-        lost
-    )
+    if not lost:
+        return []
+    return [f"the snapshot was taken during the rebuild of {lost}, so a restore skips that incomplete data"]

@@ -94,9 +94,8 @@ def _get_job_cache(visit: Visitor) -> Cache[str, WebJob]:
 @register_live_route(router, "/jobs/{operation_id}")
 @authorize_as(Operations.show_own_operation)
 async def show_job(visit: VisitorDep, operation_id: str) -> Response:
-    if (
-        _get_job_cache(visit).get(operation_id) is None
-    ):  # a rebuild outlives the server, and shows on its cluster's page
+    if _get_job_cache(visit).get(operation_id) is None:
+        # A rebuild outlives the server, and shows on its cluster's page.
         cluster_id = await visit.service.reindexing.find_cluster_id(operation_id, visit.user.project_id)
         if cluster_id is not None:
             return RedirectResponse(f"/clusters/{cluster_id}", HTTPStatus.SEE_OTHER)
