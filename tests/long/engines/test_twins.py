@@ -68,3 +68,30 @@ async def test_advice_keeps_an_unusual_series_on_its_names(reference: str) -> No
             result = twins.compare_history(history)
             assert (len(result.refused), result.differences) == (1, []), case
             assert twins.new.send("POST", "orders/_rollover?dry_run")[1]["new_index"].startswith("orders-"), case
+
+
+LOSSES = {
+    "in code, for 1 of 1 sampled document": {"code": {"type": "keyword", "ignore_above": 3}},
+    "a search of everything finds 0 sampled documents": {"title": {"type": "text"}},
+}
+
+
+@pytest.mark.parametrize("reference", ["opensearch:2.19.4", "elasticsearch:8.19.21"])
+async def test_original_stays_if_its_copy_loses_search_hits(reference: str) -> None:
+    fields = {
+        "code": {"type": "keyword"},
+        "title": {"type": "text", "copy_to": "everything"},
+        "everything": {"type": "text"},
+    }
+    async with run_twins(reference, has_module=False) as twins:
+        for difference, change in LOSSES.items():
+            requests = [
+                ("PUT", "books", {"settings": {"number_of_replicas": 0}, "mappings": {"properties": fields}}),
+                ("POST", "books/_bulk", [{"index": {}}, {"code": "abcdef", "title": "quick fox"}]),
+                ("PUT", "books/_mapping", {"properties": change}),
+            ]
+            twins.take_snapshot(History(requests=requests))
+            twins.restore(History())
+            assert difference in twins.reindex([1])["message"]
+            assert twins.new.send("GET", "*books/_settings")[1].keys() == {"books"}
+            assert "shardlift" not in str(twins.new.send("GET", "_cluster/settings")), "the claim must be released"

@@ -79,8 +79,10 @@ async def test_unknown_setting_that_is_newer_than_the_plan_stops_the_rebuild(lab
 
 ORDINARY_INDICES = {
     "Beats": (
-        "lifecycle.name lifecycle.rollover_alias mapping.total_fields.limit max_docvalue_fields_search codec "
-        "query.default_field refresh_interval final_pipeline routing.allocation.include._tier_preference",
+        (
+            "lifecycle.name lifecycle.rollover_alias mapping.total_fields.limit max_docvalue_fields_search codec "
+            "query.default_field refresh_interval final_pipeline routing.allocation.include._tier_preference"
+        ),
         "alias constant_keyword flattened geo_point histogram ip match_only_text nested scaled_float wildcard",
     ),
     "Logstash": ("refresh_interval number_of_routing_shards", "date geo_point half_float ip keyword text"),

@@ -2,7 +2,7 @@
 
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,7 +14,7 @@ from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_notice, print_table
 from shardlift.cli.display.prompts import require_confirmation
 from shardlift.cli.options.common import ClusterRef, Repository, SystemIndices
-from shardlift.errors import RefusedError
+from shardlift.errors import RefusedError, ShardliftError
 from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_rollovers
@@ -70,16 +70,7 @@ def reindex(
             rerun = command("shardlift reindex {} --for {} --yes", cluster, image)
             rerun += " --system-indices" * system_indices + " --no-snapshot" * no_snapshot
             _confirm_rebuilds(plan, f"{rerun} --repository {shlex.quote(repository)}" if repository else rerun)
-        cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
-        with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
-            operation = wait_for_operation_or_abort(
-                client,
-                client.post("clusters", cluster, "reindex", body=body),
-                "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
-                "the indices that were already rebuilt are kept. Run the command again for the rest",
-                _UNFINISHED_CLEANUP,
-            )
-        results = operation["results"]
+        results = _run_rebuild(get_cli_session(context), cluster, body)
     if as_json:
         print_json(plan | {"done": results is not None, "results": results or []})
     elif results is not None:
@@ -88,6 +79,24 @@ def reindex(
         _print_results(results, f"Rebuilt {rebuilt} of {cluster} for {image}.")
     if plan["findings"] or plan["snapshot_blocker"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def _run_rebuild(session: Session, cluster: str, body: Mapping[str, object]) -> list[api.RebuildResultDocument]:
+    client = session.get_client()
+    cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
+    with session.run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
+        operation = client.post("clusters", cluster, "reindex", body=body)
+        try:
+            return wait_for_operation_or_abort(
+                client,
+                operation,
+                "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
+                "the indices that were already rebuilt are kept. Run the command again for the rest",
+                _UNFINISHED_CLEANUP,
+            )["results"]
+        except ShardliftError as error:
+            failure = error  # an operation fails before its cleanup, for which only a regular end of the block waits
+    raise failure
 
 
 def abort_rebuild(session: Session, cluster: str, *, as_json: bool) -> int:

@@ -98,9 +98,7 @@ def explain_busy_cluster(session: Session, error: BusyError) -> None:
         if status["interrupted"]:
             sentence, (step, *_) = status["summary"]["sentence"], status["summary"]["steps"]
             error.message = f"{sentence[:1].lower()}{sentence[1:]}"
-            error.remedy = advise(
-                "start a server, or continue it with `{}`", shorten_task_reference(step["command"], status)
-            )
+            error.remedy = advise("start a server, or run `{}`", shorten_task_reference(step["command"], status))
 
 
 def _group_similar_nodes(nodes: Sequence[api.NodeLineDocument]) -> list[list[api.NodeLineDocument]]:

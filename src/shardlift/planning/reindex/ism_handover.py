@@ -52,7 +52,7 @@ class IsmCheck:
             return self._require_exemption(old, new, "an ISM policy would take over the new index", evidence)
         if position is None or not (problem := self._find_problem(old, new, position, rolls_over=rolls_over)):
             return None
-        remedy = advise(
+        remedy: str = advise(
             "{}, after which no policy deletes the index", request("POST _plugins/_ism/remove/{}", old.name)
         )
         if position.action == "shrink" and ISM_PIN in old.settings:
