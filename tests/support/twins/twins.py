@@ -150,18 +150,17 @@ class Twins:
             re.sub(r"\S+-\d{6}|(?<=alias )all-\w+|(?<=stream )events\w+", "NAME", finding["evidence"])
             for finding in plan["findings"]
         ]
-        advice = [
-            request
-            for finding in plan["findings"]
-            for option in parse_remedy_options(finding["remedy"])
-            for request in option.requests
-        ]
-        plans = [plan]
-        if plan["findings"]:
-            self.new.apply(advice)
+        advice: list[Request] = []
+        plans, resolved = [plan], set[tuple[str, str]]()
+        while findings := [entry for entry in plans[-1]["findings"] if _STREAM_REFUSAL not in entry["reason"]]:
+            refusals = {(finding["subject"], finding["reason"]) for finding in findings}  # an index can have several
+            assert resolved.isdisjoint(refusals), "the advice must resolve the refusal"
+            resolved |= refusals
+            options = (option for finding in findings for option in parse_remedy_options(finding["remedy"]))
+            requests = [request for option in options for request in option.requests]
+            self.new.apply(requests)
+            advice += requests
             plans.append(self.reindex())
-            remaining = [finding for finding in plans[1]["findings"] if _STREAM_REFUSAL not in finding["reason"]]
-            assert remaining == [], "the advice must resolve the refusal"
         subjects = (warning["subject"] for entry in plans for warning in entry["warnings"])
         result.warned = {name for subject in subjects for name in subject.replace(" and ", ", ").split(", ")}
         return advice
