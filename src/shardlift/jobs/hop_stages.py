@@ -140,8 +140,9 @@ def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | 
     """Return the first blocking finding, provided that all of them are transient.
 
     A transient finding, such as ongoing rebalancing, resolves by itself. Returns None if any finding needs an operator.
+    Old indices are transient for a job that rebuilds them. Another finding has then only just resolved.
     """
     remaining = [finding for finding in blocking if not (job.request.reindex and finding.rule == "index_compatible")]
-    return (
-        remaining[0] if remaining and all(finding.tag is FindingTag.PASSES_BY_ITSELF for finding in remaining) else None
-    )
+    if any(finding.tag is not FindingTag.PASSES_BY_ITSELF for finding in remaining):
+        return None
+    return next(iter(remaining or blocking), None)

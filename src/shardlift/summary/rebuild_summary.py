@@ -71,7 +71,7 @@ def _summarize_running_rebuild(
         cluster_state.state,
         text("No process is running the rebuild of {}", name),
         as_message(
-            f"It was {describe_rebuild_progress(job)}. That index may reject writes until you continue or stop it."
+            f"It was {describe_rebuild_progress(job)}. An index may reject writes until you continue or stop it."
         ),
         facts=(Fact("Action required", "Yes", "Nothing continues automatically"), clients, count),
         steps=tuple(steps),

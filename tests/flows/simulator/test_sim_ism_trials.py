@@ -12,7 +12,8 @@ __all__ = ["template"]
 pytestmark = pytest.mark.slow
 
 # In 8000201, a rollover cannot be skipped at first. In 8000211, a template attaches a policy between two requests.
-RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211)
+# In 8000280, an overwritten index has almost reached the age at which it leaves its state.
+RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211, 8_000_280)
 
 
 @pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, 1_024_001])

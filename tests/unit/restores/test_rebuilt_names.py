@@ -55,11 +55,18 @@ async def test_restore_selects_an_original_by_its_new_name(lab) -> None:
 
 
 @pytest.mark.parametrize(
-    ("patterns", "added"),
-    [("logs-*", ",rebuilt-2-logs-1"), ("*,-logs-*", ",-rebuilt-2-logs-1"), (".ds-*", ",.rebuilt-8-ds-a-1"), ("*", "")],
+    ("patterns", "extended"),
+    [
+        ("logs-*", "logs-*,rebuilt-2-logs-*"),
+        ("*,-logs-*,logs-3", "*,-logs-*,-rebuilt-2-logs-*,logs-3,rebuilt-2-logs-3"),
+        (".ds-*", ".ds-*,.rebuilt-8-ds-*"),
+        ("*.ds-a-1", "*.ds-a-1,.rebuilt-8-ds-a-1"),
+        ("*", "*"),
+    ],
 )
-def test_snapshot_patterns_are_extended_to_rebuilt_indices(patterns: str, added: str) -> None:
-    assert add_rebuilt_indices(patterns, ["logs-2", "rebuilt-2-logs-1", ".rebuilt-8-ds-a-1"]) == patterns + added
+def test_snapshot_patterns_are_extended_to_rebuilt_indices(patterns: str, extended: str) -> None:
+    indices = ["logs-2", "rebuilt-2-logs-1", "rebuilt-2-logs-3", ".rebuilt-8-ds-a-1"]
+    assert add_rebuilt_indices(patterns, indices) == extended
 
 
 async def test_snapshot_spares_the_copy_of_a_spared_index(lab) -> None:

@@ -1,7 +1,13 @@
-"""Test for the system indices checkbox on the web UI's rebuild page."""
+"""Tests for index rebuilds in the web UI."""
+
+from dataclasses import replace
 
 import pytest
 
+from shardlift.jobs.operations import build_job
+from shardlift.model import Rebuild
+from shardlift.model.job import JobKind
+from shardlift.store.jobs import JobStore
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link
 
@@ -14,3 +20,15 @@ async def test_rebuild_page_keeps_system_indices_choice(world: ApiProject) -> No
     for value, ending in (("", ">"), ("yes", " checked>")):
         page = await browser.get(f"/clusters/{cluster.id}/rebuild", params={"image": NEW, "system_indices": value})
         assert (page.status_code, f'name="system_indices" value="yes"{ending}' in page.text) == (200, True)
+
+
+async def test_rebuild_that_another_client_has_started_is_shown_and_can_be_stopped(world: ApiProject) -> None:
+    cluster = await add_cluster(world.api, world.credentials, "rebuilding", "az-a")
+    job = build_job(cluster, JobKind.REINDEX, world.target.id, cluster.created_at)
+    await JobStore(world.service.store.database).add(replace(job, rebuilds=(Rebuild("books", "rebuilt-2-books"),)))
+    browser = await sign_in_with_link(world.api, await create_sign_in_link(world.api, world.api.app.state.owner_token))
+    page = f"/clusters/{cluster.id}"
+    assert (await browser.get(f"/jobs/{job.id}")).headers["location"] == page
+    assert "Stop the rebuild" in (await browser.get(page)).text
+    await browser.submit_form(f"{page}/rebuild/stop")
+    assert (await world.service.reindexing.find_latest(cluster)).aborting

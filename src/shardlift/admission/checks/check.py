@@ -71,7 +71,9 @@ async def _require_no_rebuild(jobs: JobStore, cluster: Cluster) -> None:
             field="cluster",
             value=cluster.id,
             remedy=advise(
-                "wait until `shardlift status {}` shows that the rebuild has ended, or stop it", cluster.name
+                "follow it with `shardlift status {}`, or stop it with `shardlift task abort {}`",
+                cluster.name,
+                cluster.name,
             ),
         )
 

@@ -45,7 +45,7 @@ def add_next_steps(
     steps = [candidate for candidate in summary["steps"] if not excluded or candidate["command"] != excluded]
     add_steps(output, steps, task)
     for action in summary["actions"]:
-        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary also offers rejection
+        if (action["main"] or action["kind"] in {"reject", "stop_rebuild"}) and action["command"]:
             output.text(f"{action['label']}:").command(shorten_task_reference(action["command"], task))
     return add_aftermath(add_rollback_options(output, summary, task), summary)
 

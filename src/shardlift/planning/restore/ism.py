@@ -104,6 +104,9 @@ class IsmRestoreCheck:
         is_due = deletion is not None and is_due_soon(deletion.at_ms, self._now_ms)
         if is_due and (obstacle := find_resume_obstacle(position, policy, has_rollover_time=has_rollover_time)):
             return replace(decision, obstacle=f"it is due for deletion, and {obstacle}")
+        if is_due and keeps_position:  # starting its state again postpones a deletion that waits for the state's age
+            deletion = predict_ism_deletion(policy, state, replace(facts, state_since_ms=self._now_ms))
+            is_due, keeps_position = deletion is not None and is_due_soon(deletion.at_ms, self._now_ms), False
         return replace(
             decision,
             resumption=plan_resumption(position, policy, is_retired=not awaits_rollover),

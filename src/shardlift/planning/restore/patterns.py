@@ -1,6 +1,6 @@
 """Index pattern matching with the engines' syntax, in which only `*` is special."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from shardlift.model.rebuilt_names import get_original_name, is_rebuilt_name
 
@@ -25,18 +25,23 @@ def is_index_match(pattern: str, index: str) -> bool:
 
 
 def add_rebuilt_indices(patterns: str, indices: Iterable[str]) -> str:
-    """Extend a comma-separated list, so that the engine selects each rebuilt index as it would its original."""
-    parts = patterns.split(",")
+    """Extend a comma-separated list, so that the engine selects each rebuilt index as it would its original.
 
-    def find_last_match(matches: Callable[[str, str], bool], index: str) -> str:
-        return next((part for part in reversed(parts) if matches(part.removeprefix("-"), index)), "")
+    This adds patterns where it can, because the list must fit in a request path.
+    """
+    rebuilt, parts = sorted(filter(is_rebuilt_name, indices)), []
+    for part in patterns.split(","):
+        sign, pattern = "-" * part.startswith("-"), part.removeprefix("-")
+        missed = (name for name in rebuilt if is_index_match(pattern, name) and not is_pattern_match(pattern, name))
+        parts += [part, *dict.fromkeys(sign + _adapt_pattern(pattern, name) for name in missed)]
+    return ",".join(parts)
 
-    additions = [
-        "-" * decisive.startswith("-") + index
-        for index in sorted(filter(is_rebuilt_name, indices))
-        if (decisive := find_last_match(is_index_match, index)) != find_last_match(is_pattern_match, index)
-    ]
-    return ",".join((*parts, *additions))
+
+def _adapt_pattern(pattern: str, rebuilt: str) -> str:
+    """Return a pattern for a rebuilt index, given one for its original."""
+    prefix = rebuilt.removesuffix(get_original_name(rebuilt).removeprefix("."))
+    adapted = prefix + pattern.removeprefix(".")
+    return adapted if is_pattern_match(adapted, rebuilt) else rebuilt
 
 
 class PatternIndex:
