@@ -245,6 +245,8 @@ class PathTrial(TriggeredFaultTrial):
             for name, snapshot in list(self.world.snapshots.items()):
                 if snapshot.state is SnapshotState.PARTIAL:
                     del self.world.snapshots[name]
+            if self.series is not None:
+                await self.clock.sleep(_POLL_INTERVAL_S)  # for the replicas of a released index
         elif self.scenario.rebuilding is RebuildTrigger.LATER:
             await self._send_request(
                 "allow rebuilds", lambda service: service.upgrade_paths.allow_rebuilds(self.cluster)

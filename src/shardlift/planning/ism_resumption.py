@@ -60,9 +60,12 @@ def find_rollover_time_obstacle(policy: IsmPolicy, state: str, *, has_rollover_t
 
 
 def plan_resumption(position: IsmPosition, policy: IsmPolicy, *, is_retired: bool) -> IsmResumption:
-    """Plan to continue at the start of the position's state. `is_retired`: the index must not roll over again."""
+    """Plan to continue at the start of the position's state.
+
+    `is_retired`: the index must not roll over again, even if an operator later starts its policy anew.
+    """
     state = position.state or policy.default_state
-    skips_rollover = is_retired and has_rollover_ahead(policy, state)
+    skips_rollover = is_retired and "rollover" in policy.action_names
     states = tuple(policy.list_reachable_states(state))
     return IsmResumption(position.policy, states, state == policy.default_state, skips_rollover)
 

@@ -13,6 +13,7 @@ from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks
 from shardlift.model.reindexing import TASKS_INDEX
 from shardlift.planning.advice.system_indices import is_plugin_index_name
+from shardlift.planning.lifecycle_work import ISM_PIN
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.definitions import build_replacement_index, keep_shard_routing
 from shardlift.planning.reindex.differences import find_setting_corrections
@@ -95,8 +96,9 @@ async def _check_plugins(requests: RebuildRequests, rebuild: Rebuild, new: str, 
     engine = observation.oldest_node.engine
     if engine is EngineKind.OPENSEARCH and is_plugin_index_name(rebuild.index):
         raise_if_obstructed(rebuild.index, build_plugin_index_obstacle(engine))
-    ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation, rebuild.index))
     old = await requests.fetch_index(rebuild.index)
+    only = "" if ISM_PIN in old.settings else old.name  # the shrink of another index may have pinned it
+    ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation, only))
     raise_if_obstructed(old.name, ism.find_obstacle(old, new, rolls_over=rebuild.rollover is not None))
     return ism
 

@@ -14,8 +14,10 @@ pytestmark = pytest.mark.slow
 # In 8000201, a rollover cannot be skipped at first. In 8000211, a template attaches a policy between two requests.
 # In 8000280, an overwritten index has almost reached the age at which it leaves its state.
 RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211, 8_000_280)
+# In 1024040, an old index is the result of a shrink that has not ended.
+PATH_SEEDS = (1_024_001, 1_024_040)
 
 
-@pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, 1_024_001])
+@pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, *PATH_SEEDS])
 def test_indices_keep_their_policies(seed: int, tmp_path: Path, template: Path) -> None:
     assert run_trial(seed, tmp_path, template).violations == ()

@@ -4,10 +4,12 @@ import pytest
 
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import Rebuild, ReindexPlan, Version
+from shardlift.model.finding import FindingTag
 from shardlift.model.ism import ISM_OFF, ISM_ROLLOVER_ALIAS
 from shardlift.reindex.old_indices import find_old_indices
 from shardlift.simulator import ism
 from shardlift.simulator.entities import IndexSpec
+from shardlift.simulator.ism_steps import ISM_PIN
 from tests.support.clusters import worlds
 from tests.support.clusters.ism import WAITING, manage_with_ism, pin_with_ism, run_ism
 from tests.support.clusters.rebuilds import (
@@ -107,6 +109,15 @@ async def test_index_is_refused_until_the_advice_is_followed(lab, case: str, wor
     assert [finding.reason, finding.evidence, str(finding.remedy)] == wording
     send_ism_requests(lab.world, finding.remedy.partition("; or")[0])
     assert (await plan_rebuild(lab)).findings == ()
+
+
+async def test_result_of_an_unfinished_shrink_is_not_rebuilt(lab) -> None:
+    node = next(iter(lab.world.nodes))
+    pin_with_ism(lab.world, "index-1", node)
+    lab.world.indices[OLD].settings[ISM_PIN] = node
+    assert [finding.tag for finding in (await plan_rebuild(lab)).findings] == [FindingTag.PASSES_BY_ITSELF]
+    with pytest.raises(ShardliftError, match="ISM may still be creating it"):
+        await create_rebuilder(lab).rebuild_index(REBUILD)
 
 
 async def test_new_description_of_the_policy_is_no_obstacle(lab) -> None:

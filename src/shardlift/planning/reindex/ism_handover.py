@@ -11,6 +11,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, IndexBody
+from shardlift.model.finding import FindingTag
 from shardlift.model.ism import ISM_OFF, OPEN_DISTRO_ISM_OFF, IsmPolicy, IsmPosition, IsmState
 from shardlift.model.lifecycle import parse_ms
 from shardlift.model.reindexing import IsmHandover
@@ -40,12 +41,21 @@ class IsmCheck:
         self._ism = ism
         self._now_ms = now_ms
         self._unknown_reason = unknown_reason
+        self._shrinking = sorted(
+            name
+            for name, at in ism.positions.items()
+            if at.action == "shrink" and at.action_since_ms and not at.has_failed
+        )
         self._opt_out = ISM_OFF if engine is EngineKind.OPENSEARCH else OPEN_DISTRO_ISM_OFF
 
     def find_obstacle(self, old: IndexBody, new: str, *, rolls_over: bool) -> CopyObstacle | None:
         """Return why the copy `new` cannot continue like the original. `rolls_over`: that is rolled over first."""
         if self._unknown_reason:
             return self._require_exemption(old, new, "an ISM policy may manage it", self._unknown_reason)
+        if ISM_PIN in old.settings and old.name not in self._shrinking and self._shrinking:
+            evidence = f"it is pinned to a node, and ISM is shrinking {format_names(self._shrinking)}"
+            remedy = "try again when that has finished"
+            return CopyObstacle("ISM may still be creating it", evidence, remedy, FindingTag.PASSES_BY_ITSELF)
         position = self._find_position(old.name)
         if new == old.name and (policy := IsmTemplates(self._ism.policies).find_policy(new)) and position is None:
             evidence = f"the ism_template of {quote_name(policy)} matches it"
