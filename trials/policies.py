@@ -37,7 +37,9 @@ _ROLLOVER_S = (45, 120, 300)
 _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
 _SETTLING_S = 12 * 3600 + 4 * max(_LONG_MERGES_S)  # ILM repeats a shrink that has not started after 12 hours
-_PIN_REMOVAL = re.compile(rf'({SERIES}\S{{0,255}})/_settings \{{[^}}]{{0,255}}require\._(?:id|name)": ?null')
+_PIN_REMOVAL = re.compile(
+    rf'([\w-]{{0,60}}{SERIES}\S{{0,255}})/_settings \{{[^}}]{{0,255}}require\._(?:id|name)": ?null'
+)
 _POLICY_REMOVAL = re.compile(r"POST (?:_plugins/_ism/remove/|(?=[\w-]{1,255}/_ilm/remove, and release))([\w-]+)")
 _LAST_CHECK_S = 30.0  # how old the last look at the pins may be when a node stops
 
@@ -191,7 +193,9 @@ class LogSeries:
         """Release the late pins that the text names. Only ISM gets its index back. Returns their indices."""
         world = self._world
         names = [name for name in _POLICY_REMOVAL.findall(text) if name in self._late_pins and name in world.indices]
-        for name in names:
+        if ISM_REFUSAL.search(text):  # a shrink that has its result ends by itself
+            names = [name for name in {*names} & {*self._pinned_s} if f"shrunk-{name}" not in world.indices]
+        for name in sorted({*names}):
             self._get_invariants().log_event(f"a person releases {name}, as advised")
             world.surroundings.steps.pop(name, None)
             if self._is_ism:
