@@ -33,4 +33,4 @@ def send_ism_requests(world: SimWorld, text: str) -> None:
     """Send each request to ISM that the text has."""
     for path, body in _REQUEST.findall(text):
         response = ism_api.respond(world, Call("POST", f"/{path}", body=json.loads(body or "{}")))
-        assert not response["failures"], f"POST {path}: {response}"
+        assert not response["failures"], (path, response)

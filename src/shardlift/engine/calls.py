@@ -462,8 +462,8 @@ def build_delete_index_call(name: str) -> Call:
     return Call("DELETE", _format_index_path(name), accepted_statuses=_MISSING, accepts_master_timeout=True)
 
 
-def build_put_index_settings_call(name: str, settings: Mapping[str, object]) -> Call:
-    return Call("PUT", f"{_format_index_path(name)}/_settings", body=settings, accepts_master_timeout=True)
+def build_put_index_settings_call(names: Iterable[str], settings: Mapping[str, object]) -> Call:
+    return Call("PUT", f"/{join_names(names)}/_settings", body=settings, accepts_master_timeout=True)
 
 
 def build_put_meta_call(index: IndexBody) -> Call:

@@ -72,7 +72,7 @@ class RestIndices:
         await self._transport.request(calls.build_delete_index_call(name))
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
-        await self._transport.request(calls.build_put_index_settings_call(name, settings))
+        await self._transport.request(calls.build_put_index_settings_call([name], settings))
 
     async def put_meta(self, index: IndexBody) -> None:
         await self._transport.request(calls.build_put_meta_call(index))
@@ -80,7 +80,7 @@ class RestIndices:
     async def block_writes(self, name: str) -> None:
         oldest = min(await self._fetch_versions())
         if parsers.infer_engine(oldest) is EngineKind.ELASTICSEARCH and oldest < _FIRST_BLOCK_API:
-            response = await self._transport.request(calls.build_put_index_settings_call(name, {WRITE_BLOCK: "true"}))
+            response = await self._transport.request(calls.build_put_index_settings_call([name], {WRITE_BLOCK: "true"}))
         else:
             response = await self._transport.request(calls.build_write_block_call(name))
         if not response["acknowledged"] or not all(index["blocked"] for index in response.get("indices", ())):

@@ -19,6 +19,7 @@ from shardlift.engine.calls import (
     Call,
     Effect,
     Requester,
+    build_put_index_settings_call,
     build_recoveries_call,
     join_fields,
     join_names,
@@ -169,7 +170,7 @@ class RestRestores:
 
     async def put_settings(self, indices: Sequence[str], settings: Mapping[str, object]) -> None:
         for batch in split_names(indices, NAMES_PER_CHANGE):
-            await self._fetch(build_put_settings_call(batch, settings), is_acknowledged)
+            await self._fetch(build_put_index_settings_call(batch, settings), is_acknowledged)
 
     async def fetch_deletion_times(self) -> Mapping[str, float]:
         return await self._fetch(GRAVEYARD, parse_deletion_times)
@@ -265,10 +266,6 @@ def build_restore_call(order: RestoreSpec) -> Call:
         accepted_statuses=_NON_RETRYABLE_STATUSES,
         accepts_master_timeout=True,
     )
-
-
-def build_put_settings_call(indices: Sequence[str], settings: Mapping[str, object]) -> Call:
-    return Call("PUT", f"/{join_names(indices)}/_settings", body=settings, accepts_master_timeout=True)
 
 
 def build_open_or_close_call(indices: Sequence[str], *, closed: bool, waits_for_shards: bool) -> Call:

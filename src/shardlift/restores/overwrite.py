@@ -70,7 +70,7 @@ async def set_indices_closed(changes: ChangeSender, indices: Sequence[str], *, c
 
 def _format_open_request(indices: Sequence[str]) -> str:
     placeholders = ",".join(["{}"] * len(indices))
-    return request(f"POST {placeholders}/_open", *indices)
+    return request("POST {}/_open".replace("{}", placeholders), *indices)
 
 
 def _format_indices(indices: Sequence[str]) -> str:

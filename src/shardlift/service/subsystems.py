@@ -24,6 +24,7 @@ from shardlift.polling.task_changes import TaskChangeFeed
 from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.tasks.control import TaskControl
+from shardlift.service.tasks.rebuilds import Rebuilds
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
@@ -104,6 +105,7 @@ class Subsystems:
         self._jobs = JobStore(database)
         self.host_commands = HostCommandStore(database, self._encryption)
         self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task)
+        self.rebuilds = Rebuilds(self._jobs, clock)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:

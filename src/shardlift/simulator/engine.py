@@ -3,8 +3,6 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from shardlift.engine.ism import RestIsm
-from shardlift.engine.lifecycle import fetch_ism_status
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.outcomes import ENGINE_TIMEOUT_S, PENDING_FACTOR
 from shardlift.engine.protocol import Engine
@@ -59,6 +57,8 @@ from shardlift.simulator.observations import (
 )
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.ism import RestIsm
+lazy from shardlift.engine.lifecycle import fetch_ism_status
 
 _DISABLED = 500
 _NOT_FOUND = 400

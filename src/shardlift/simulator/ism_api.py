@@ -6,13 +6,13 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import unquote
 
-from shardlift.engine.calls import Call
 from shardlift.model.ism import ISM_OFF
 from shardlift.simulator import ism
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.index_creation import make_refusal
 from shardlift.simulator.ism_jobs import IsmBody, IsmJob
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.calls import Call
 
 _POLICY_KEYS = ("index.plugins.index_state_management.policy_id", "index.opendistro.index_state_management.policy_id")
 

@@ -5,14 +5,14 @@ from copy import deepcopy
 from dataclasses import replace
 from http import HTTPStatus
 
-from shardlift.engine.cluster_objects import build_create_object_call
-from shardlift.engine.ism import RestIsm
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ISM_OBJECTS, Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.ism_api import SimIsmRequester
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.cluster_objects import build_create_object_call
+lazy from shardlift.engine.ism import RestIsm
 
 _REFUSED = 400
 

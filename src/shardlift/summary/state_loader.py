@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from shardlift.admission.checks.observation import add_policy_status
 from shardlift.errors import ShardliftError
 from shardlift.model import (
     Cluster,
@@ -22,7 +21,6 @@ from shardlift.model import (
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.job import Job, JobStatus
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
-from shardlift.planning.policy_findings import iter_policy_findings
 from shardlift.planning.restore_points import SnapshotInventory
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
 from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
@@ -31,6 +29,7 @@ from shardlift.service.tasks.upgrade_types import filter_upgrade_targets
 from shardlift.store.time_series import load_series
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
 from shardlift.summary.phase import Phase
+lazy from shardlift.planning.policy_findings import iter_policy_findings
 
 _MAX_RECOVERY_TASKS = 20
 _PATIENT_TIMEOUT_S = 12.0  # a request waits 10 s for an election
@@ -71,7 +70,7 @@ async def load_cluster_states(
     A cluster that has not responded yet has an unknown state.
     """
     tasks = await service.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
-    paths, rebuilds = await service.upgrade_paths.list_running(), await service.reindexing.list_running()
+    paths, rebuilds = await service.upgrade_paths.list_running(), await service.rebuilds.list_running()
     releases = _ReleaseCache(service)
     await asyncio.gather(
         *(_poll_cluster_if_stale(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters)
@@ -141,7 +140,7 @@ async def load_cluster_state(
 
 
 async def _find_recent_rebuild(service: Service, cluster: Cluster, task: Task | None) -> Job | None:
-    job = await service.reindexing.find_latest(cluster)
+    job = await service.rebuilds.find_latest(cluster)
     if job is None or job.status is JobStatus.RUNNING or task is None:
         return job
     return job if job.created_at >= task.created_at else None
@@ -283,9 +282,13 @@ async def add_policy_findings(service: Service, state: ClusterState) -> ClusterS
 
     async def query_findings(_last: tuple[Finding, ...] | None) -> tuple[Finding, ...]:
         async with service.backend.open_engine(state.cluster) as engine:
-            return tuple(iter_policy_findings(await add_policy_status(engine, await engine.observe())))
+            status = await engine.fetch_policy_status(state.reading.nodes[0].engine)
+            if not (status.errors or status.is_stopped or (status.uses_ism and state.has_mixed_versions)):
+                return ()
+            observation = await engine.observe()
+        return tuple(iter_policy_findings(replace(observation, policies=status)))
 
-    if state.reading.health is None:
+    if state.reading.health is None or not state.reading.nodes:
         return state
     key = "policies", state.cluster.id, hash(frozenset(node.ephemeral_id for node in state.reading.nodes))
     findings = await service.monitor.fetch_cached(key, query_findings, STALE_S / 2, SNAPSHOTS_TIMEOUT_S)

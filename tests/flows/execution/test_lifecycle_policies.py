@@ -247,11 +247,10 @@ async def test_waiting_canary_reports_how_long_ism_has_been_idle(lab: Simulation
 
 @pytest.mark.slow
 async def test_end_of_task_lists_only_the_policies_that_failed_during_it(lab: SimulationLab, wording) -> None:
-    for name in ("index-0", "index-1"):
-        manage(lab, name)
-    lifecycle.fail_step(lab.world, "index-0")
+    first, second = (manage_with_ism(lab.world, name, runs=2) for name in ("index-0", "index-1"))
+    first.has_failed = True
     task = await lab.submit_upgrade(Strategy.IN_PLACE, snapshot=False)
-    lifecycle.fail_step(lab.world, "index-1")
+    second.has_failed = True
     assert (await lab.finish_upgrade(task)).fail_message == wording
 
 

@@ -63,7 +63,7 @@ async def test_check_of_a_restart_reports_the_rebuild(lab) -> None:
 
 async def test_stop_records_a_rename_that_a_crash_has_left_unrecorded(lab) -> None:
     await crash_during_rebuild(lab, "after", "replace_index", "index-0")
-    await lab.service.reindexing.abort(lab.cluster)
+    await lab.service.rebuilds.abort(lab.cluster)
     await lab.advance_jobs()
     summary = await summarize(lab)
     assert [changes.lines for changes in summary.changes] == [(RENAME,)]

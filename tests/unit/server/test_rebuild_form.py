@@ -31,4 +31,4 @@ async def test_rebuild_that_another_client_has_started_is_shown_and_can_be_stopp
     assert (await browser.get(f"/jobs/{job.id}")).headers["location"] == page
     assert "Stop the rebuild" in (await browser.get(page)).text
     await browser.submit_form(f"{page}/rebuild/stop")
-    assert (await world.service.reindexing.find_latest(cluster)).aborting
+    assert (await world.service.rebuilds.find_latest(cluster)).aborting

@@ -13,6 +13,7 @@ from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
 from shardlift.server.native.schemas.requests import RepositoryName
+from shardlift.service.tasks.rebuilds import Rebuilds
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
@@ -81,14 +82,14 @@ async def begin_reindex(caller: ClusterDep) -> OperationDocument:
 
 
 @router.get("", summary="Shows the running or latest rebuild")
-@authorize_as(ReindexService.show_latest)
+@authorize_as(Rebuilds.show_latest)
 async def show_reindex(caller: ClusterDep) -> OperationDocument:
     """Return the latest rebuild that was not part of an upgrade. It is `RUNNING` until its cleanup ends."""
-    return OperationDocument.model_validate(await caller.service.reindexing.show_latest(caller.cluster))
+    return OperationDocument.model_validate(await caller.service.rebuilds.show_latest(caller.cluster))
 
 
 @router.post("/abort", summary="Stops the running rebuild", status_code=202)
-@authorize_as(ReindexService.abort)
+@authorize_as(Rebuilds.abort)
 async def abort_reindex(caller: ClusterDep) -> OperationDocument:
     """Stop the rebuild. It ends once its indices accept writes again. Those that are already rebuilt stay so."""
-    return OperationDocument.model_validate(await caller.service.reindexing.abort(caller.cluster))
+    return OperationDocument.model_validate(await caller.service.rebuilds.abort(caller.cluster))

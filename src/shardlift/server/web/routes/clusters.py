@@ -17,7 +17,6 @@ from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
 from shardlift.model.restore import RestoreReport
 from shardlift.polling.monitor import FRESH_S
-from shardlift.reindex.service import ReindexService
 from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
@@ -30,6 +29,7 @@ from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.permissions import get_removal_permission
+from shardlift.service.tasks.rebuilds import Rebuilds
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.snapshots.service import SnapshotService
 from shardlift.summary import state_loader, summaries
@@ -291,7 +291,7 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLRe
     except ShardliftError as error:
         form.add_error(visit, error, "image")
     may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
-    latest = await service.reindexing.find_latest(cluster)
+    latest = await service.rebuilds.find_latest(cluster)
     results = latest.results if latest else ()
     return form.render_page(
         visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, results=results, may_rebuild=may_rebuild
@@ -304,10 +304,10 @@ def _parse_rebuild_options(given: Mapping[str, str]) -> dict[str, Any]:
 
 
 @router.post("/clusters/{name}/rebuild/stop")
-@authorize_as(ReindexService.abort)
+@authorize_as(Rebuilds.abort)
 async def stop_rebuild(visit: VisitorDep, name: str) -> Response:
     cluster = await visit.load_cluster(name)
-    await visit.service.reindexing.abort(cluster)
+    await visit.service.rebuilds.abort(cluster)
     return redirect_after_change(visit, f"/clusters/{cluster.id}")
 
 

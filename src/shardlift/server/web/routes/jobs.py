@@ -96,7 +96,7 @@ def _get_job_cache(visit: Visitor) -> Cache[str, WebJob]:
 async def show_job(visit: VisitorDep, operation_id: str) -> Response:
     if _get_job_cache(visit).get(operation_id) is None:
         # A rebuild outlives the server, and shows on its cluster's page.
-        cluster_id = await visit.service.reindexing.find_cluster_id(operation_id, visit.user.project_id)
+        cluster_id = await visit.service.rebuilds.find_cluster_id(operation_id, visit.user.project_id)
         if cluster_id is not None:
             return RedirectResponse(f"/clusters/{cluster_id}", HTTPStatus.SEE_OTHER)
     job = get_web_job(visit, operation_id)
