@@ -23,7 +23,8 @@ SERIES = "events"
 
 POLICY_AT_WORK = re.compile(
     r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)"
-    r"|ISM may still be creating it|ISM has started the action|would repeat the action shrink|the ISM policy of \S{1,255} has been removed"
+    r"|ISM may still be creating it|ISM has started the action|would repeat the action shrink"
+    r"|the ISM policy of \S{1,255} has been removed"
     r"|no index to rebuild for \S+$"
 )
 """The reasons for which an operator must repeat a separate `reindex` request, which does not wait for a policy."""

@@ -48,7 +48,7 @@ from shardlift.reindex.precondition import (
     UnusableCopyError,
     require_deletable,
 )
-from shardlift.reindex.requests import RebuildRequests
+from shardlift.reindex.requests import DeletedIndexError, RebuildRequests
 from shardlift.reindex.source_checks import require_same_sources
 from shardlift.reindex.swap import IndexSwap, UnfinishedSwapError, is_snapshot_refusal
 from shardlift.reindex.template_shield import remove_shield
@@ -95,7 +95,7 @@ class IndexRebuilder:
             undo_error = await asyncio.shield(_undo_rebuild(undo, keep_pending_swap=is_unavailable))
             if undo_error is not None and not isinstance(error, LeftoverCopyError):
                 raise ShardliftError(f"{error.message}; {undo_error.message}", remedy=undo_error.remedy) from error
-            if undo.has_deleted_orphan:
+            if undo.has_deleted_orphan or (undo_error is None and await _was_deleted_before_copy(undo, error)):
                 return _report_missing_index(rebuild.index)
             if undo.may_be_swapping and is_unavailable:
                 raise UnfinishedSwapError(undo.old, undo.new, error) from error
@@ -274,6 +274,14 @@ async def _delete_original(
         await requests.changes.delete_index(old.name)
 
     await requests.retry(check_and_delete, resends=False)
+
+
+async def _was_deleted_before_copy(undo: RebuildUndo, error: ShardliftError) -> bool:
+    """Return whether a rebuild that has been undone has failed because its original is gone, as after its retention."""
+    is_not_found = isinstance(error, EngineError) and error.status == HTTPStatus.NOT_FOUND
+    if undo.may_be_swapping or not (is_not_found or isinstance(error, DeletedIndexError)):
+        return False
+    return not (await undo.requests.find_index(undo.old) or await undo.requests.find_index(undo.new))
 
 
 def _report_missing_index(name: str) -> RebuildResult:

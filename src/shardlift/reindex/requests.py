@@ -26,6 +26,10 @@ POLL_INTERVAL_S = 2.0
 RETRY_TIMEOUT_S = 120.0
 
 
+class DeletedIndexError(ShardliftError):
+    """An index that a rebuild was using no longer exists."""
+
+
 @dataclass(frozen=True, slots=True)
 class RebuildRequests:
     """Access to the cluster, under its lease.
@@ -54,9 +58,9 @@ class RebuildRequests:
         return await self.retry(lambda: self.indices.fetch_index(name))
 
     async def fetch_index(self, name: str) -> IndexBody:
-        """Return an index. Raises ShardliftError if it does not exist."""
+        """Return an index. Raises DeletedIndexError if it does not exist."""
         if (index := await self.find_index(name)) is None:
-            raise ShardliftError(f"another client deleted {name}", remedy="try again")
+            raise DeletedIndexError(f"another client deleted {name}", remedy="try again")
         return index
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:

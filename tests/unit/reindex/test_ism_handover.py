@@ -120,6 +120,17 @@ async def test_result_of_an_unfinished_shrink_is_not_rebuilt(lab) -> None:
         await create_rebuilder(lab).rebuild_index(REBUILD)
 
 
+async def test_index_that_its_policy_deletes_before_the_copy_exists_is_skipped(lab) -> None:
+    manage_with_ism(lab.world, OLD, runs=2)
+
+    def delete(_when: str, call: str, _where: str) -> None:
+        if call == "ism_policies" and OLD in lab.world.indices:
+            lab.world.delete_index(OLD)
+
+    lab.interceptor.read_fault = delete
+    assert (await create_rebuilder(lab).rebuild_index(REBUILD)).new is None
+
+
 async def test_new_description_of_the_policy_is_no_obstacle(lab) -> None:
     manage_with_ism(lab.world, OLD, runs=2)
     ism.put_policy(lab.world, "own", {**build_policy({"hot": WAITING}), "description": "edited"})

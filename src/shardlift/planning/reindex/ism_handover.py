@@ -54,8 +54,8 @@ class IsmCheck:
             return self._require_exemption(old, new, "an ISM policy may manage it", self._unknown_reason)
         if ISM_PIN in old.settings and old.name not in self._shrinking and self._shrinking:
             evidence = f"it is pinned to a node, and ISM is shrinking {format_names(self._shrinking)}"
-            remedy = "try again when that has finished"
-            return CopyObstacle("ISM may still be creating it", evidence, remedy, FindingTag.PASSES_BY_ITSELF)
+            waiting = "try again when that has finished"
+            return CopyObstacle("ISM may still be creating it", evidence, waiting, FindingTag.PASSES_BY_ITSELF)
         position = self._find_position(old.name)
         if new == old.name and (policy := IsmTemplates(self._ism.policies).find_policy(new)) and position is None:
             evidence = f"the ism_template of {quote_name(policy)} matches it"
