@@ -54,7 +54,11 @@ class CommandSender:
 
     async def _send_task_command(self, action: str, ref: str, options: dict[str, str]) -> None:
         service = self.service
-        if ref in {self.cluster.name, self.cluster.id} and await self._is_upgrade_pending():
+        is_cluster = ref in {self.cluster.name, self.cluster.id}
+        if is_cluster and action == "abort" and self.cluster.id in await service.rebuilds.list_running():
+            await service.rebuilds.abort(self.cluster)
+            return
+        if is_cluster and await self._is_upgrade_pending():
             if action in {"abort", "retry"}:
                 await (service.upgrade_paths.abort if action == "abort" else service.upgrade_paths.resume)(self.cluster)
             if action in {"abort", "retry", "watch", "show"}:

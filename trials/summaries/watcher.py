@@ -223,6 +223,8 @@ async def _request_action(service: Service, cluster: Cluster, action: SummaryAct
         await service.upgrade_paths.resume(cluster)
     elif action.kind is ActionKind.REBUILD_FOR_PATH:
         await service.upgrade_paths.allow_rebuilds(cluster)
+    elif action.kind is ActionKind.STOP_REBUILD:
+        await service.rebuilds.abort(cluster)
     elif action.kind is ActionKind.START_NODES:
         await service.repairs.start_nodes(
             cluster, [node.name for node in cluster.nodes if action.node in {"", node.name}]
