@@ -108,6 +108,7 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
 def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     findings = error.findings if isinstance(error, RefusedError) else ()
     blocking = [finding for finding in findings if finding.severity is Severity.BLOCK]
+    blocking.sort(key=lambda finding: _is_resolved_by_job(job, finding))  # the message names the first
     hop = f"{job.describe_hop(len(job.task_ids) + 1)} to {image.reference}"
     reason = f"{hop} cannot start: " + format_error_with_remedy(error)
     if blocking:
@@ -140,9 +141,15 @@ def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | 
     """Return the first blocking finding, provided that all of them are transient.
 
     A transient finding, such as ongoing rebalancing, resolves by itself. Returns None if any finding needs an operator.
-    Old indices are transient for a job that rebuilds them. Another finding has then only just resolved.
+    Old indices are transient for a job that rebuilds them. Another finding has then only just resolved. As in the
+    safety check, a last copy is transient while shards recover, because one of them may be its replica.
     """
-    remaining = [finding for finding in blocking if not (job.request.reindex and finding.rule == "index_compatible")]
-    if any(finding.tag is not FindingTag.PASSES_BY_ITSELF for finding in remaining):
-        return None
-    return next(iter(remaining or blocking), None)
+    remaining = [finding for finding in blocking if not _is_resolved_by_job(job, finding)]
+    transient = [finding for finding in remaining if finding.tag is FindingTag.PASSES_BY_ITSELF]
+    if any(finding.rule == "cluster_healthy" for finding in transient):
+        remaining = [finding for finding in remaining if finding.rule != "last_started_copy"]
+    return next(iter(remaining or blocking), None) if remaining == transient else None
+
+
+def _is_resolved_by_job(job: Job, finding: Finding) -> bool:
+    return job.request.reindex and finding.rule == "index_compatible"

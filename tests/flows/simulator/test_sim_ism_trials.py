@@ -15,7 +15,8 @@ pytestmark = pytest.mark.slow
 # In 8000280, an overwritten index has almost reached the age at which it leaves its state.
 RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211, 8_000_280)
 # In 1024040, an old index is the result of a shrink that has not ended.
-PATH_SEEDS = (1_024_001, 1_024_040)
+# In 1024313, a hop is due while the replica of a new index recovers.
+PATH_SEEDS = (1_024_001, 1_024_040, 1_024_313)
 
 
 @pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, *PATH_SEEDS])
