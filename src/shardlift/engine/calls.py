@@ -128,6 +128,8 @@ _NODE_FIELDS = (
 )
 _STATS_FIELDS = (
     "fs.total",
+    "fs.data.total_in_bytes",
+    "fs.data.available_in_bytes",
     "process.cpu.percent",
     "os.cpu.load_average",
     "jvm.mem.heap_used_percent",

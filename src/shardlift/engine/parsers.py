@@ -4,7 +4,7 @@ They raise LookupError, TypeError or ValueError if the JSON has an unexpected st
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -26,7 +26,7 @@ from shardlift.model import (
     Version,
     VotingConfig,
 )
-from shardlift.model.observation import NEW_COPY_REASONS, UnresponsiveNode
+from shardlift.model.observation import NEW_COPY_REASONS, Disk, UnresponsiveNode
 from shardlift.model.readiness import DataMount
 
 Json = Any
@@ -181,6 +181,7 @@ def _add_node_stats(node: ObservedNode, stats: Json) -> ObservedNode:
         node,
         disk_total_bytes=_parse_metric(disk.get("total_in_bytes")),
         disk_available_bytes=_parse_metric(disk.get("available_in_bytes")),
+        path_disks=_parse_path_disks(_get_nested(stats, "fs").get("data", ())),
         heap_used_percent=_parse_metric(_get_nested(stats, "jvm", "mem").get("heap_used_percent")),
         cpu_percent=_parse_metric(_get_nested(stats, "process", "cpu").get("percent")),
         load_1m=float(load) if isinstance(load, int | float) and load >= 0 else None,
@@ -194,6 +195,13 @@ def _add_node_stats(node: ObservedNode, stats: Json) -> ObservedNode:
             _parse_metric(_get_nested(stats, "thread_pool", pool).get("rejected")) for pool in ("search", "write")
         ),
     )
+
+
+def _parse_path_disks(paths: Sequence[Json]) -> tuple[Disk, ...]:
+    sizes = [
+        (_parse_metric(path.get("total_in_bytes")), _parse_metric(path.get("available_in_bytes"))) for path in paths
+    ]
+    return tuple(Disk(total, free) for total, free in sizes if total and free is not None) if len(paths) > 1 else ()
 
 
 def add_processor_counts(nodes: tuple[ObservedNode, ...], info: Json) -> tuple[ObservedNode, ...]:

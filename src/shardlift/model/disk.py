@@ -4,9 +4,13 @@ A watermark is either a usage ratio (`85%`, `0.85`) or a minimum of free space (
 `max_headroom`, it caps the free space that a ratio requires (DiskThresholdSettings in both engines).
 """
 
-from shardlift.model.observation import ClusterSettings
+from collections.abc import Callable
+
+from shardlift.model.observation import ClusterSettings, Disk
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.numbers import parse_size
+
+Watermark = Callable[[ClusterSettings, int], int | None]
 
 _DISK = "cluster.routing.allocation.disk."
 WATERMARK_LOW = f"{_DISK}watermark.low"
@@ -57,6 +61,11 @@ def get_flood_stage_headroom(settings: ClusterSettings, total_bytes: int) -> int
     return _compute_headroom(
         settings, _FLOOD, (settings.get_effective_value(_FLOOD) or _FLOOD_DEFAULT).strip(), total_bytes
     )
+
+
+def is_above_watermark(disk: Disk, watermark: Watermark, settings: ClusterSettings) -> bool:
+    needed = watermark(settings, disk.total_bytes) if is_disk_threshold_enabled(settings) else None
+    return needed is not None and disk.available_bytes <= needed
 
 
 def _compute_headroom(settings: ClusterSettings, watermark: str, text: str, total_bytes: int) -> int | None:

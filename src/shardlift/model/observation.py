@@ -89,6 +89,32 @@ class ObservedPlugin:
 
 
 @dataclass(frozen=True, slots=True)
+class Disk:
+    """The file system of one data path."""
+
+    total_bytes: int
+    available_bytes: int
+
+    @property
+    def used_bytes(self) -> int:
+        return self.total_bytes - self.available_bytes
+
+    @property
+    def used_percent(self) -> float:
+        return 100 * self.used_bytes / self.total_bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceLocation:
+    """A node's systemd unit, with its user and directories."""
+
+    unit: str
+    user: str
+    home: str
+    config: str
+
+
+@dataclass(frozen=True, slots=True)
 class ObservedNode:
     """A cluster member, as reported by the engine. Disk and load statistics are None unless they were fetched.
 
@@ -101,6 +127,9 @@ class ObservedNode:
     `home`: the engine's installation directory.
     `flavor`: `oss` for Elasticsearch without X-Pack.
     `reported_name`: the name that the node reports, if it differs from the stored name.
+    `disk_*_bytes`: the sums of all data paths. The engine judges each of `path_disks`, if there are several.
+    `service`, `neighbors`: what its host has reported, and the other nodes that run from the same package. Only
+    `planning.installations` sets them, for printed commands.
     """
 
     name: str
@@ -131,6 +160,9 @@ class ObservedNode:
     write_time_ms: int | None = None
     rejected_total: int | None = None
     reported_name: str = ""
+    path_disks: tuple[Disk, ...] = ()
+    service: ServiceLocation | None = None
+    neighbors: tuple[str, ...] = ()
 
     @property
     def is_named_after_container(self) -> bool:
@@ -187,6 +219,22 @@ class ObservedNode:
         if self.disk_total_bytes is None or self.disk_available_bytes is None:
             return None
         return self.disk_total_bytes - self.disk_available_bytes
+
+    @property
+    def disks(self) -> tuple[Disk, ...]:
+        """The disk of each data path, or none if that is unknown."""
+        if self.path_disks or not self.disk_total_bytes or self.disk_available_bytes is None:
+            return self.path_disks
+        return (Disk(self.disk_total_bytes, self.disk_available_bytes),)
+
+    @property
+    def fullest_disk(self) -> Disk | None:
+        return max(self.disks, key=lambda disk: disk.used_percent, default=None)
+
+    @property
+    def roomiest_disk(self) -> Disk | None:
+        """The disk with the most free space. It decides whether the node accepts another shard copy."""
+        return max(self.disks, key=lambda disk: disk.available_bytes, default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -521,7 +569,8 @@ class Explanation:
     """The allocation explanation for a shard copy (`_cluster/allocation/explain`).
 
     `can_move` is `yes`, `no`, `throttled` or `awaiting_info` for an assigned copy, and the engine's `can_allocate`
-    value for an unassigned one. It is `unknown` if the engine has made no decision.
+    value for an unassigned one. It is `unknown` if the engine has made no decision. `failure` is the error of the last
+    attempt to start the copy, if that has failed. It can include a stack trace.
     """
 
     index: str
@@ -529,6 +578,7 @@ class Explanation:
     primary: bool
     can_move: str
     decisions: tuple[Decision, ...]
+    failure: str = ""
 
     @property
     def group(self) -> tuple[str, int]:

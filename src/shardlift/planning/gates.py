@@ -84,9 +84,7 @@ def _count_rejections(before: ObservedNode, now: ObservedNode) -> float | None:
 
 
 def _compute_disk_percent(_before: ObservedNode, now: ObservedNode) -> float | None:
-    if now.disk_used_bytes is None or not now.disk_total_bytes:
-        return None
-    return 100 * now.disk_used_bytes / now.disk_total_bytes
+    return now.fullest_disk.used_percent if now.fullest_disk else None
 
 
 def _compute_delta(before: int | None, now: int | None) -> int | None:

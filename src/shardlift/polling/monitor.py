@@ -18,7 +18,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ConnectionProblem, EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, ClusterSettings, Health, ObservedHealth, ObservedNode, ShardCopy
-from shardlift.model.disk import get_flood_stage_headroom, is_disk_threshold_enabled
+from shardlift.model.disk import get_flood_stage_headroom, is_above_watermark
 from shardlift.model.time_series import STEP_S, LoadCounters
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import active_timeout
@@ -236,12 +236,9 @@ class Monitor:
 def _list_nodes_above_flood_stage(nodes: Sequence[ObservedNode], settings: ClusterSettings) -> tuple[str, ...]:
     return tuple(
         node.name
-        for node in (nodes if is_disk_threshold_enabled(settings) else ())
-        if node.is_data_node
-        and not node.is_dedicated_frozen_node
-        and node.disk_total_bytes
-        and node.disk_available_bytes is not None
-        if node.disk_available_bytes < (get_flood_stage_headroom(settings, node.disk_total_bytes) or 0)
+        for node in nodes
+        if node.is_data_node and not node.is_dedicated_frozen_node
+        if any(is_above_watermark(disk, get_flood_stage_headroom, settings) for disk in node.disks)
     )
 
 

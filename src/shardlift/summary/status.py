@@ -53,8 +53,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             (health.relocating, "relocating"),
         )
         copies = [f"{number:,} {label}" for number, label in numbers if number]
-        disks = [node for node in reading.nodes if node.is_data_node and node.disk_total_bytes]
-        used = max(((node.disk_used_bytes or 0) / (node.disk_total_bytes or 1) for node in disks), default=0)
+        disks = [disk.used_percent for node in reading.nodes if node.is_data_node for disk in node.disks]
         parts = (
             format_count(len(reading.nodes) + len(reading.unresponsive), "node"),
             format_count(health.active_shards, "shard copy", "shard copies"),
@@ -68,7 +67,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
-            join_text((*parts, f"data disks up to {used:.0%} full" if disks else ""), ", "),
+            join_text((*parts, f"data disks up to {max(disks):.0f}% full" if disks else ""), ", "),
         )
         clients = describe_client_impact(cluster_state)
         is_healthy = health.status is Health.GREEN and not reading.flood_stage_nodes and cluster_state.is_idle
@@ -184,6 +183,5 @@ def _describe_node_progress(cluster_state: ClusterState, task: Task) -> dict[str
 
 
 def _get_disk_usage_percent(member: ObservedNode | None) -> int | None:
-    if member is None or member.disk_used_bytes is None or not member.disk_total_bytes:
-        return None
-    return round(100 * member.disk_used_bytes / member.disk_total_bytes)
+    disk = member.fullest_disk if member else None
+    return round(disk.used_percent) if disk else None

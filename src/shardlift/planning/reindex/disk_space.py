@@ -6,6 +6,7 @@ from dataclasses import replace
 from shardlift.messages.formatting import format_size
 from shardlift.model import ClusterSettings, Observation, ObservedNode
 from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
+from shardlift.model.observation import Disk
 from shardlift.planning.allocation.deciders import disk_threshold, is_eligible_node, select_deciders
 from shardlift.planning.allocation.state import (
     AllocationCopy,
@@ -94,14 +95,18 @@ def _get_room_bytes(node: AllocationNode) -> int:
 
 
 def measure_room_bytes(nodes: Iterable[ObservedNode], settings: ClusterSettings) -> dict[str, int]:
-    """Return how much more each data node with a known disk can store before it is close to the flood stage."""
-    room = {}
-    for node in nodes:
-        if node.is_data_node and node.disk_total_bytes is not None and node.disk_available_bytes is not None:
-            flood = get_flood_stage_headroom(settings, node.disk_total_bytes) or 0
-            high = get_high_watermark_headroom(settings, node.disk_total_bytes) or 0
-            room[node.name] = node.disk_available_bytes - flood - int(_RESERVE_SHARE * max(0, high - flood))
-    return room
+    """Return how much more each data node with a known disk can store before any disk is close to the flood stage."""
+    return {
+        node.name: min(_measure_disk_room(disk, settings) for disk in node.disks)
+        for node in nodes
+        if node.is_data_node and node.disks
+    }
+
+
+def _measure_disk_room(disk: Disk, settings: ClusterSettings) -> int:
+    flood = get_flood_stage_headroom(settings, disk.total_bytes) or 0
+    high = get_high_watermark_headroom(settings, disk.total_bytes) or 0
+    return disk.available_bytes - flood - int(_RESERVE_SHARE * max(0, high - flood))
 
 
 def list_filling_nodes(before: Mapping[str, int], now: Mapping[str, int], size_bytes: float) -> list[str]:

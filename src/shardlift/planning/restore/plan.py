@@ -335,12 +335,13 @@ def require_restore_space(
     """Raise RefusedError if the primaries do not fit below the high watermarks. Skip the check if sizes are unknown."""
     room = 0
     for node in (node for node in nodes if node.is_data_node and not node.is_dedicated_frozen_node):
-        if node.disk_total_bytes is None or node.disk_available_bytes is None:
+        if not node.disks:
             return
-        headroom = (
-            get_high_watermark_headroom(settings, node.disk_total_bytes) if is_disk_threshold_enabled(settings) else 0
-        )
-        room += max(node.disk_available_bytes - (headroom or 0), 0)
+        for disk in dict.fromkeys(node.disks):  # paths on one file system report the same numbers
+            headroom = (
+                get_high_watermark_headroom(settings, disk.total_bytes) if is_disk_threshold_enabled(settings) else 0
+            )
+            room += max(disk.available_bytes - (headroom or 0), 0)
     if plan.bytes is not None and plan.bytes - plan.replaced_bytes > room:
         raise RefusedError(
             f"the primaries need {format_size(plan.bytes)}, "

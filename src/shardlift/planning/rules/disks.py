@@ -20,7 +20,8 @@ from shardlift.model import (
     get_low_watermark_headroom,
     is_disk_threshold_enabled,
 )
-from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
+from shardlift.model.disk import Watermark, get_flood_stage_headroom, get_high_watermark_headroom, is_above_watermark
+from shardlift.model.observation import Disk
 from shardlift.planning.allocation.eligibility import find_eligible_nodes
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes, get_tier_rank
@@ -39,14 +40,12 @@ _MAKE_ROOM = (
     "unneeded indices"
 )
 
-_Watermark = Callable[[ClusterSettings, int], int | None]
-
 
 @dataclass(slots=True)
 class _DiskPool:
     """The combined disk space, in bytes, of nodes that can exchange data.
 
-    `most_free` lists the two nodes with the most free space.
+    `most_free` lists the two nodes with the most free space on one disk.
     """
 
     total: int = 0
@@ -58,7 +57,8 @@ class _DiskPool:
         self.names.add(node.name)
         self.total += node.disk_total_bytes or 0
         self.used += node.disk_used_bytes or 0
-        self.most_free = tuple(sorted((*self.most_free, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
+        free = node.roomiest_disk.available_bytes if node.roomiest_disk else 0
+        self.most_free = tuple(sorted((*self.most_free, (free, node.name)), reverse=True)[:2])
 
 
 @rule(
@@ -238,7 +238,8 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     rule then blocks if a replica could not be reassigned, or if the node would exceed the flood stage. On a single data
     node, it blocks above the high watermark if the target version starts to enforce that watermark there. It
     warns if the disk already prevents writes or new indices, because Kibana and Dashboards then cannot start after an
-    upgrade. A node in a tier that the task does not touch only causes a warning.
+    upgrade. A node in a tier that the task does not touch only causes a warning. Of several data paths, the fullest
+    decides about writes, and the one with the most free space about replicas.
     """
     settings = rule_input.observation.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
@@ -247,14 +248,13 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.observation.nodes:
         if not node.is_data_node or node.is_dedicated_frozen_node:
             continue
-        free = node.disk_available_bytes
-        total = node.disk_total_bytes
-        needed = None if total is None else get_low_watermark_headroom(settings, total)
-        if free is not None and needed is not None and free > needed:
-            continue
         existing = _find_existing_disk_problem(rule_input, node, settings)
         if existing is not None:
             yield existing
+        disk = node.roomiest_disk
+        needed = None if disk is None else get_low_watermark_headroom(settings, disk.total_bytes)
+        if disk is not None and needed is not None and disk.available_bytes > needed:
+            continue
         if rule_input.downtime:
             after = _check_disk_after_restart(rule_input, node, settings)
             yield from (finding for finding in after if existing is None or finding.severity is Severity.BLOCK)
@@ -262,9 +262,9 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         yield (blocks if _must_accept_replicas(rule_input, node.name) else warns)(
             node.name,
             reason="the disk is above the low watermark, so the node accepts no replicas"
-            if free is not None and needed is not None
+            if needed is not None
             else "the disk usage is unknown, so the node may not accept replicas",
-            evidence=f"{_format_free_space(free, total)}, {WATERMARK_LOW} is {get_low_watermark(settings)}",
+            evidence=f"{_format_free_space(disk)}, {WATERMARK_LOW} is {get_low_watermark(settings)}",
             remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the higher "
             "watermarks; or delete unneeded indices",
         )
@@ -279,11 +279,10 @@ def _must_accept_replicas(rule_input: RuleInput, name: str) -> bool:
     return name not in tiers or any(tiers[node.name] == tiers[name] for node in rule_input.nodes_to_stop)
 
 
-def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: ClusterSettings) -> bool:
-    free = node.disk_available_bytes
-    total = node.disk_total_bytes
-    needed = watermark(settings, total) if total and is_disk_threshold_enabled(settings) else None
-    return free is not None and needed is not None and free <= needed
+def _is_above_watermark(node: ObservedNode, watermark: Watermark, settings: ClusterSettings) -> bool:
+    """Return whether the watermark has its effect. One full disk blocks writes, but any other can take a new shard."""
+    above = [is_above_watermark(disk, watermark, settings) for disk in node.disks]
+    return any(above) and (watermark is get_flood_stage_headroom or all(above))
 
 
 def _find_existing_disk_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
@@ -292,7 +291,7 @@ def _find_existing_disk_problem(rule_input: RuleInput, node: ObservedNode, after
     The problem must exist under both the current settings and those in effect after the task (`after`).
     """
 
-    def is_above_watermark_before_and_after(data_node: ObservedNode, watermark: _Watermark) -> bool:
+    def is_above_watermark_before_and_after(data_node: ObservedNode, watermark: Watermark) -> bool:
         return _is_above_watermark(data_node, watermark, rule_input.observation.settings) and _is_above_watermark(
             data_node, watermark, after
         )
@@ -319,7 +318,7 @@ def _find_existing_disk_problem(rule_input: RuleInput, node: ObservedNode, after
     return warns(
         node.name,
         reason=f"{reason}; applications such as Kibana and Dashboards may fail to start",
-        evidence=_format_free_space(node.disk_available_bytes, node.disk_total_bytes),
+        evidence=_format_free_space(node.fullest_disk),
         remedy=_MAKE_ROOM,
     )
 
@@ -329,11 +328,10 @@ def _check_disk_after_restart(
 ) -> Iterator[Finding]:
     """Yield findings about a full-cluster restart of a node whose disk usage is unknown or above the low watermark."""
     observation = rule_input.observation
-    free = node.disk_available_bytes
-    total = node.disk_total_bytes
+    disk = node.fullest_disk
     is_only_data_node = len(get_expected_data_nodes(rule_input)) == 1
 
-    def is_node_above_watermark(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
+    def is_node_above_watermark(watermark: Watermark, in_force: ClusterSettings = settings) -> bool:
         return _is_above_watermark(node, watermark, in_force)
 
     replicated = any(
@@ -348,7 +346,7 @@ def _check_disk_after_restart(
         reason = "after the restart, the disk would be above the flood stage, which blocks all writes"
     elif is_node_above_watermark(get_low_watermark_headroom) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
-    elif is_only_data_node and free is not None and total is not None:
+    elif is_only_data_node and disk is not None:
         target = rule_input.image
         already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_node_above_watermark(
             get_high_watermark_headroom, observation.settings
@@ -371,15 +369,13 @@ def _check_disk_after_restart(
     yield report(
         node.name,
         reason=reason,
-        evidence=f"{_format_free_space(free, total)}, {WATERMARK_LOW} is {get_low_watermark(settings)}"
+        evidence=f"{_format_free_space(disk)}, {WATERMARK_LOW} is {get_low_watermark(settings)}"
         + (" without the transient settings, which the restart clears" if transient else ""),
         remedy=_MAKE_ROOM,
     )
 
 
-def _format_free_space(free: int | None, total: int | None) -> str:
-    return (
-        "the node reports no disk usage"
-        if free is None or total is None
-        else f"{format_size(free)} of {format_size(total)} are free"
-    )
+def _format_free_space(disk: Disk | None) -> str:
+    if disk is None:
+        return "the node reports no disk usage"
+    return f"{format_size(disk.available_bytes)} of {format_size(disk.total_bytes)} are free"

@@ -140,10 +140,9 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _check_rollback_space(rule_input: RuleInput, node: ObservedNode, data: int) -> Finding | None:
     settings = replace(rule_input.observation.settings, transient={})  # the restart clears them
-    free = node.disk_available_bytes
-    total = node.disk_total_bytes
+    disk = node.fullest_disk
     soon = advise("monitor the disk, and run `shardlift task finalize {}` soon", rule_input.cluster.name)
-    if free is None or total is None:
+    if disk is None:
         reason = "Shardlift cannot determine whether there is enough disk space for the rollback data"
         return warns(
             node.name,
@@ -152,6 +151,9 @@ def _check_rollback_space(rule_input: RuleInput, node: ObservedNode, data: int) 
             remedy=soon,
             timing=Timing.AFTERWARD,
         )
+    free, total = disk.available_bytes, disk.total_bytes
+    if node.path_disks:  # the engine does not report which path has which shard
+        data = min(data, disk.used_bytes)
     marks = (get_flood_stage_headroom, get_high_watermark_headroom, get_low_watermark_headroom)
     flood, high, low = ((mark(settings, total) or 0) if is_disk_threshold_enabled(settings) else 0 for mark in marks)
     evidence = f"it can grow to {format_size(data)}, and {format_size(free)} of {format_size(total)} are free"

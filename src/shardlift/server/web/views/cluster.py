@@ -36,10 +36,9 @@ class NodeRow:
 
     @property
     def disk_used_percent(self) -> float | None:
-        """The node's disk usage in percent, or None if unknown."""
-        used = None if self.member is None else self.member.disk_used_bytes
-        total = None if self.member is None else self.member.disk_total_bytes
-        return round(100 * used / total, 1) if used is not None and total else None
+        """The usage of the node's fullest disk in percent, or None if unknown."""
+        disk = self.member.fullest_disk if self.member else None
+        return round(disk.used_percent, 1) if disk else None
 
     @property
     def is_full(self) -> bool:
@@ -58,8 +57,8 @@ def build_node_rows(state: ClusterState, details: ClusterDetails | None, elected
         member = members.get(node.name)
         absent = "down" if node.name in state.down_nodes else "unknown" if unknown else "away"
         absent = "not responding" if node.name in state.reading.unresponsive else absent
-        total = member.disk_total_bytes if member is not None else None
-        marks = tuple(_iter_watermarks(details.settings, total)) if details is not None and total else ()
+        disk = member.fullest_disk if member else None
+        marks = tuple(_iter_watermarks(details.settings, disk.total_bytes)) if details is not None and disk else ()
         copies = details.copies.get(node.name, 0) if details is not None and member is not None else None
         rows.append(NodeRow(node, member, "" if member else absent, copies, marks, node.name == elected))
     return sorted(rows, key=lambda row: row.absence_reason != "down")
