@@ -91,7 +91,8 @@ def _is_continuation_line(entry: LogEntry, line: str, following: str, *, after_f
         return False
     if entry.is_error or not entry.level or entry.has_trace:
         return True
-    return len(entry.lines) == 1 and _FRAME.match(following) is not None and not line.startswith("Exception in thread")
+    is_exception = _FRAME.match(following) is not None or following.startswith(CAUSED_BY)  # a remote one has no frames
+    return len(entry.lines) == 1 and is_exception and not line.startswith("Exception in thread")
 
 
 def _join_multiline_json(log: Sequence[str]) -> Iterator[str]:

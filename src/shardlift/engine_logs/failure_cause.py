@@ -107,8 +107,13 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
     entry = _find_error_entry(_drop_shutdown_records(entries), has_exited=has_exited)
     if entry is None:
         return ""
-    cause = sanitize_log_text(_describe_entry(entry, _remove_noise(entry.lines)))
+    cause = describe_entry(entry)
     return add_warnings(_prepend_jna_error(cause, entries), full_text="\n".join(entry.lines))
+
+
+def describe_entry(entry: LogEntry) -> str:
+    """Return an entry's innermost exception, or else its message, as one short, printable line."""
+    return sanitize_log_text(_describe_entry(entry, _remove_noise(entry.lines) or entry.lines))
 
 
 def sanitize_log_text(cause: str) -> str:
@@ -120,6 +125,11 @@ def sanitize_log_text(cause: str) -> str:
     if len(line) > _LENGTH_MAX:  # engines often end a message with its remedy
         line = line[: _LENGTH_MAX - _END_LENGTH - len(_GAP)] + _GAP + line[-_END_LENGTH:]
     return add_warnings(line, full_text=cause)
+
+
+def remove_stack_frames(error: str) -> str:
+    """Reduce an error that may have a stack trace to one short, printable line."""
+    return sanitize_log_text(" ".join(line for entry in split_entries(error.splitlines()) for line in entry.lines))
 
 
 def extract_logged_prefix(cause: str) -> str:

@@ -30,6 +30,7 @@ from shardlift.model import (
 from shardlift.model.comparison import Reply, Request, SandboxCapacity
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.model.observation import ServiceLocation
 from shardlift.model.system_indices import StartupSettings
 from shardlift.processes.subprocesses import ProgramResult
 
@@ -262,6 +263,17 @@ class Hosts(ABC):
         """Return the discovery settings for the node's next start, or None without host access. Read-only."""
         return None
 
+    async def find_missing_files(self, node: Node, paths: Sequence[str]) -> tuple[str, ...] | None:
+        """Return the files that the engine cannot read, or None without host access. Read-only.
+
+        A path is absolute, or relative to the configuration directory.
+        """
+        return None
+
+    async def find_service(self, node: Node) -> ServiceLocation | None:
+        """Return the node's systemd unit with its directories, or None if there is none that Shardlift knows."""
+        return None
+
     async def read_deprecation_log(self, node: Node, now: datetime) -> DeprecationLog | None:
         """Return the recent deprecation log of a running node, or None without host access. Read-only."""
         return None
@@ -311,6 +323,14 @@ class Driver(Hosts):
         `bootstrap`: the names of the initial master nodes, only for a cluster's first election. Drivers for adopted
         nodes ignore it.
         """
+
+    async def list_dependent_units(self, node: Node) -> tuple[str, ...]:
+        """Return the running services that a stop of the node also stops, and that its start does not start again."""
+        return ()
+
+    async def start_dependent_units(self, node: Node, units: Sequence[str]) -> tuple[str, ...]:
+        """Start these services on the host of a running node, and return those that have failed."""
+        return tuple(units)
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, task_id: str) -> None:
         """Write a note on the host that tells operators why the stopped node does not start."""
@@ -516,7 +536,7 @@ class Provisioner(Driver):
 
 
 class CannotRevertError(DriverError):
-    """The old engine is unavailable or has already failed to start. The node's files are unchanged."""
+    """The old engine is unavailable, has failed before, or must not open the data. The node's files are unchanged."""
 
 
 class RevertDriver(Driver):

@@ -140,6 +140,7 @@ class HostReport:
     `certificates`: each certificate file that the settings use, with its expiry time, or None if it is unreadable.
     `free`: the free space, by mount point.
     `interferes`: systemd units and cron files that could modify the host during the upgrade.
+    `dependent_units`: the running units that systemd stops together with the engine.
     `keystore`: `none`, `plain`, `password` or `unknown`.
     `pinned`: the apt pin.
     `source_problem`: the problem with the package sources, or empty if all are reachable.
@@ -153,6 +154,7 @@ class HostReport:
     `symlinked_files`: settings files that are symbolic links.
     `java`, `java_version`: the JVM of the running version. `jvms` has those that other versions could use.
     `config_edits`: one line for each configuration edit that Shardlift will make, by target version.
+    `config_problems`: the cause and remedy if the files need an edit that Shardlift cannot make, by target version.
     `config_files`: the content of the files that Shardlift translates, by name. It can contain secrets.
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
@@ -211,7 +213,9 @@ class HostReport:
     setting_files: Mapping[str, str] = field(default_factory=dict)
     jvms: HostJvms = field(default_factory=HostJvms)
     config_edits: Mapping[Version, tuple[str, ...]] = field(default_factory=dict)
+    config_problems: Mapping[Version, tuple[str, str]] = field(default_factory=dict)
     config_files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    dependent_units: tuple[str, ...] = ()
 
     def is_java_ignored_by(self, image: Image) -> bool:
         """Return whether the image uses its bundled JVM instead of the one that the unit selects."""

@@ -171,7 +171,7 @@ def test_no_temporary_setting_remains_after_a_full_disk(host: AgentShell, versio
 def test_temporary_setting_of_an_earlier_agent_is_removed(host: AgentShell, edit: str, expected: str) -> None:
     assert host.run(f"{SETUP} describe; guard_settings") == ""
     host.write("config/opensearch.yml", read(host, "config/opensearch.yml") + edit)
-    assert host.run(f"{SETUP} remove_demo_guard") == ""
+    assert host.run(f"{SETUP} remove_settings_guard") == ""
     assert read(host, "config/opensearch.yml") == expected
 
 
@@ -185,3 +185,31 @@ def test_cleanup_is_on_disk(host: AgentShell) -> None:
     host.write("flushed", "")
     assert host.run(f"{SETUP} UPLOADED=$HOST/run REHEARSAL=$HOST/rehearsal; sandbox_end() {{ :; }}; tidy") == ""
     assert list_flushed(host)[-2:] == ["state/tasks", ""]
+
+
+def test_retry_of_a_failed_restore_keeps_the_operators_repair(host: AgentShell) -> None:
+    install(host, NEW)
+    host.stub_program("dpkg", 'test "$1" = --verify')
+    assert "state\tfailed" in install(host, OLD)
+    host.write("config/opensearch.yml", "cluster.name: repaired\n")
+    host.stub_program("dpkg", PROGRAMS["dpkg"])
+    assert f"state\tdone\t{OLD}" in install(host, OLD)
+    assert read(host, "config/opensearch.yml") == "cluster.name: repaired\n"
+
+
+def test_revert_reports_that_the_new_version_has_opened_the_data(host: AgentShell) -> None:
+    host.write("engine/data/nodes/0/_state/node-1.st", "old")
+    host.write(f"{BACKUP}/data-paths", f"{host.directory}/engine/data\n")
+    install(host, NEW)
+    assert host.run(f"{SETUP} revert") == ""
+    host.write("engine/data/nodes/0/_state/node-2.st", "new")
+    assert host.run(f"{SETUP} revert") == "opened\tyes\n"
+
+
+def test_variables_have_defaults_only_during_the_installation(host: AgentShell) -> None:
+    settings = "node.attr.shelf: ${SHELF}-${ROW:1}\n"
+    host.write("config/elasticsearch.yml", settings)
+    assert host.run(f"{SETUP} describe; product=elasticsearch; guard_settings") == ""
+    assert read(host, "config/elasticsearch.yml") == "node.attr.shelf: ${SHELF:shardlift-unset}-${ROW:1}\n"
+    assert host.run(f"{SETUP} describe; product=elasticsearch; restore_settings") == ""
+    assert read(host, "config/elasticsearch.yml") == settings

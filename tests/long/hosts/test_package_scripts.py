@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import io
+import shlex
 import tarfile
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -28,6 +29,12 @@ from tests.support.real_hosts.upgrades import REPLACED, UPGRADE_TIMEOUT_S
 _KEY = "task-1"
 _HOME, _SECURITY = "/usr/share/opensearch", "/etc/opensearch/opensearch-security"
 _KEYSTORE, _TOOL = "/etc/elasticsearch/elasticsearch.keystore", "/usr/share/elasticsearch/bin/elasticsearch-keystore"
+# A systemctl that kills rpm once, when its %post script calls it.
+_KILL_RPM = """#!/bin/sh
+test "$*" = "restart systemd-sysctl" || exec /usr/bin/systemctl "$@"
+rm $0
+kill -KILL $(ps -o ppid= $PPID) $PPID
+"""
 
 
 @dataclass(frozen=True)
@@ -185,3 +192,17 @@ async def test_new_archive_inherits_selinux_labels(host: PackageHost, placement:
     paths = ". agent bin/opensearch-env bin/opensearch lib/opensearch-3.4.0.jar"
     types = host.run(f"cd /srv/search && stat -c %C {paths} | cut -d : -f 3").split()
     assert types == ["usr_t", "usr_t", "usr_t", "bin_t", "lib_t"]
+
+
+@pytest.mark.parametrize("version", ["8.19.0", "9.2.4"], ids=["revert", "repair"])
+async def test_interrupted_elasticsearch_rpm_is_installed_again(host: PackageHost, version: str) -> None:
+    """The database then has both versions, so the scripts would get the argument 3."""
+    host.install_manually("rpm", "elasticsearch", "8.19.0", build_elasticsearch_rpms().name)
+    await host.agent.stage_package("elasticsearch", "8.19.0")
+    host.run(f"printf %s {shlex.quote(_KILL_RPM)} >/usr/sbin/systemctl; chmod 755 /usr/sbin/systemctl")
+    with pytest.raises(AssertionError, match="FAILED"):
+        await host.install("elasticsearch", "9.2.4")
+    assert host.run("rpm -q --qf '%{VERSION} ' elasticsearch").split() == ["8.19.0", "9.2.4"]
+    await host.install("elasticsearch", version)
+    assert host.run("rpm -q --qf '%{VERSION}' elasticsearch") == version
+    assert host.run("cd /usr/share/elasticsearch/lib && ls elasticsearch-[0-9]*") == f"elasticsearch-{version}.jar\n"

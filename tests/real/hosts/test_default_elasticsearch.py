@@ -40,6 +40,8 @@ def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_h
         assert "node_finds_cluster" not in findings
         follow_settings_remedy(rack, findings["bootstrap_over"])
         edit_settings(rack, "h1", f"path.repo: {BACKUPS}/{uuid.uuid4().hex}")  # only for the restore after the rollback
+        rack.run("h1", "echo SHELF=top | sudo tee -a /etc/default/elasticsearch")
+        edit_settings(rack, "h1", "node.attr.shelf: ${SHELF}")  # the package's scripts do not have this variable
         documents, files, started = shelves.fetch_documents(), record_files(rack, "h1"), fetch_start_times(books)
 
         edit_settings(rack, "h1", "no.such.setting: 1")

@@ -219,6 +219,7 @@ def install_nodes(books: BooksCluster, install: Install, java: str = JVM_OPTIONS
     for name in (*HOSTS, SPARE):
         ca.issue_certificate(name, address=get_host_address(name))
         ca.issue_certificate(f"{name}-renewed", address=get_host_address(name))
+        ca.issue_certificate(f"unlisted-{name}", address=get_host_address(name))  # not in nodes_dn
         ca.issue_certificate(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=get_host_address(name))
     for name in books.hosts:
         install(rack, name, certs, java)

@@ -1,8 +1,9 @@
-"""Hosts with the fake engine and many unrelated files, links and mounts that a faulty recovery could damage."""
+"""Hosts with the fake engine and unrelated files, links, mounts and services that a faulty recovery could damage."""
 
 from pathlib import Path
 
 from tests.support.real_hosts.books import VERSION, BooksCluster
+from tests.support.real_hosts.dependent_services import add_dependent_services
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.fake_release import PLUGIN
 from tests.support.real_hosts.rack import Rack
@@ -74,6 +75,7 @@ def create_cluttered_cluster(rack: Rack, directory: Path, kind: str, count: int)
     books = create_fake_cluster(rack, directory, kind, count, settings=_SETTINGS, prepare=_PREPARE + _BY_KIND[kind])
     for host in books.hosts:
         rack.run(host, f"sudo chmod 640 {CONFIG}/opensearch.keystore")  # created by the first start
+        add_dependent_services(rack, host, "opensearch")
         for suffix, name in (("pem", "esnode.pem"), ("key", "esnode-key.pem")):
             rack.run(host, f"sudo tee {RENEWED}/{name}", books.ca.with_name(f"{host}-renewed.{suffix}").read_bytes())
     books.request("PUT", "/books", {}).raise_for_status()

@@ -19,6 +19,10 @@ scan -printf '%p\t%y %u:%g %m %l\n'
 scan -type f -cnewer /etc/hostname -exec md5sum {} + | sed -E 's/^([^ ]*)  (.*)/\2\t\1/'
 dpkg-query -W -f 'deb ${Package}\t${Status} ${Version}\n'
 ! command -v rpm >/dev/null || sudo rpm -qa --qf 'rpm %{NAME}\t%{VERSION}\n'
+systemctl list-units --plain --no-legend --state=active --type=service,timer,socket |
+    awk '$1 !~ /^user/ { print "active " $1 "\tyes" }'
+systemctl list-unit-files --no-legend --state=enabled,masked | awk '{ print "unit " $1 "\t" $2 }'
+grep -r . /proc/sys/vm/max_map_count /proc/sys/vm/swappiness | sed 's/:/\t/'
 findmnt -rn -o TARGET,FSROOT | grep -v ^/run | sed 's/ /\t/; s/^/mount /'
 """
 # Paths that change whenever a user logs in, a service or JVM starts, or a package manager runs. The package databases
@@ -30,7 +34,10 @@ _SYSTEM_ACTIVITY = (
 
 
 def record_files(rack: Rack, host: str) -> Files:
-    """Return the type, owner, mode, link target and digest of each path, plus entries for packages and mounts."""
+    """Return the type, owner, mode, link target and digest of each path.
+
+    Further entries have the packages with their holds, the active and enabled units, kernel settings and mounts.
+    """
     files: Files = {}
     for line in rack.run(host, _RECORD).splitlines():
         path, facts = line.split("\t")

@@ -23,6 +23,7 @@ from tests.support.real_hosts.upgrades import (
 )
 
 Task = dict[str, Any]
+_OUTPUT_TIMEOUT_S = 300
 
 
 @dataclass(frozen=True)
@@ -32,14 +33,22 @@ class CliOperator:
     books: BooksCluster
     home: Path
 
-    def run(self, *words: str, code: int = 0) -> str:
+    def run(self, *words: str, code: int | None = 0) -> str:
         """Run a command, assert its exit code, and return its output joined into one line."""
         with tempfile.TemporaryDirectory() as directory:
             output = Path(directory) / "output"
             exit_code = ShardliftProcess(self.home, *words, output=output).wait(UPGRADE_TIMEOUT_S)
             print("$ shardlift", *words, "\n" + (printed := output.read_text()))
-        assert exit_code == code, f"{printed}\n{fetch_engine_logs(self.books)}"
+        assert code in {exit_code, None}, f"{printed}\n{fetch_engine_logs(self.books)}"
         return " ".join(printed.split())
+
+    def wait_for_output(self, text: str, *words: str) -> str:
+        """Repeat a command until it prints the text, whatever its exit code, and return that output as one line."""
+        deadline_s = time.monotonic() + _OUTPUT_TIMEOUT_S
+        while text not in (output := self.run(*words, code=None)):
+            assert time.monotonic() < deadline_s, output
+            time.sleep(2)
+        return output
 
     def wait_for(self, condition: Callable[[Task], object]) -> Task:
         """Wait until the cluster's latest task meets the condition, and return it."""

@@ -9,6 +9,15 @@ ROOT_OWNS_HOME = (2, 13)  # in earlier OpenSearch packages, the service user own
 
 # `old` is empty in a first installation.
 _DETECT_UPGRADE = {"deb": "old=$2\n", "rpm": 'old=$(test "$1" = 1 || echo yes)\n'}
+# The arguments that Elasticsearch's scripts accept. OpenSearch's accept any.
+_ARGUMENTS = {
+    "preinst": "install | upgrade | abort-* | 1 | 2",
+    "postinst": "configure | abort-* | 1 | 2",
+    "prerm": "remove | upgrade | deconfigure | failed-upgrade | 0 | 1",
+    "postrm": "remove | purge | upgrade | disappear | failed-upgrade | abort-* | 0 | 1",
+    "posttrans": "*",
+}
+_CHECK_ARGUMENT = 'case $1 in {}) ;; *) echo "unexpected argument for {}: $1" >&2 && exit 1 ;; esac\n'
 _ADD_USER = """\
 getent group NAME >/dev/null || groupadd --system NAME
 getent passwd NAME >/dev/null || useradd --system --gid NAME --no-create-home --shell /usr/sbin/nologin NAME
@@ -138,4 +147,7 @@ def build_elasticsearch_scripts(release: Release, kind: str) -> dict[str, str]:
         scripts["postinst"] = _DETECT_UPGRADE[kind] + _SET_PERMISSIONS + configure + finish
     else:  # the old release's libraries are not removed until the end of the transaction
         scripts |= {"postinst": _DETECT_UPGRADE[kind] + configure, "posttrans": "old=yes\n" + finish}
-    return {name: _READ_ENVIRONMENT + text for name, text in scripts.items()}
+    return {
+        name: _READ_ENVIRONMENT + _CHECK_ARGUMENT.format(_ARGUMENTS[name], name) + text
+        for name, text in scripts.items()
+    }

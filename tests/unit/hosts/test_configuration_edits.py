@@ -10,7 +10,8 @@ from shardlift.admission.checks.configuration_edits import add_configuration_edi
 from shardlift.admission.checks.path_check import check_hops
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.errors import DriverError
-from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, Version
+from shardlift.hosts.configuration.edit_forecast import add_predicted_edits
+from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, Severity, Version
 from shardlift.model.configuration_edits import list_configuration_edits
 from shardlift.model.host_jvms import HostJvm, HostJvms
 from shardlift.planning.reindex.forecast import RebuildInput
@@ -119,3 +120,13 @@ async def test_path_check_reports_the_edits_with_the_hop_that_makes_them() -> No
     )
     hops = await check_hops(CheckReport.from_findings(first, (), None, None), first, PATH, None, RebuildInput())
     assert [len(list_configuration_edits(hop.check.findings)) for hop in hops] == [0, 7, 2]
+
+
+def test_variable_in_place_of_a_role_blocks_without_a_rehearsal() -> None:
+    host = replace(OLD_HOST, config_files={"elasticsearch.yml": b"node.master: ${IS_MASTER}\n"})
+    host = add_predicted_edits(host, EngineRelease(EngineKind.ELASTICSEARCH, PATH[0].version), PATH[1:2])
+    findings = check_plan(make_rule_input(hosts={NAMES[0]: host}, image=PATH[1]))
+    (finding,) = (
+        finding for finding in findings if finding.rule == "target_starts" and finding.severity is Severity.BLOCK
+    )
+    assert "node.master" in finding.evidence

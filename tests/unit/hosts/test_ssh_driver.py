@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import UnitProcess, UnitState
+from shardlift.hosts.agent.node import UnitProcess, UnitState, append_tool_error
 from shardlift.hosts.agent.systemd import HostAgent, Installation, JobState, compute_agent_digest
 from shardlift.hosts.protocol import CannotRevertError, CompletedCommand, EngineProcess, HostUnreachableError
 from shardlift.model import InstalledPackage, Rehearsal
@@ -90,7 +90,7 @@ async def test_revert_changes_nothing_if_old_package_is_unavailable(tmp_path: Pa
     )
     with pytest.raises(CannotRevertError, match="the source does not have it"):
         await nodes.revert(NODE, task_id=KEY)
-    assert not agent.count_calls("stop") + agent.count_calls("start_revert")
+    assert not agent.count_calls("stop") + agent.count_calls("find_revert_obstacle")
 
 
 async def test_installation_is_polled_until_it_finishes(tmp_path: Path) -> None:
@@ -152,3 +152,21 @@ async def test_rollback_rehearsal_is_inconclusive_if_sandbox_may_be_at_fault(
     )
     assert (await nodes.rehearse_rollback(NODE, task_id=KEY)).starts is starts
     assert agent.count_calls("clean_up") == 1
+
+
+@pytest.mark.parametrize("obstacles", [["opened"], ["", "opened"]], ids=["before the stop", "until the stop"])
+async def test_old_version_is_not_installed_on_data_that_the_new_one_has_opened(tmp_path: Path, obstacles) -> None:
+    new = InstalledPackage("deb", "opensearch", "3.4.0", "installed")
+    agent, nodes = make_remote_hosts(
+        tmp_path, fetch_installed_package=[new], find_revert_obstacle=obstacles, fetch_process=[STOPPED]
+    )
+    with pytest.raises(CannotRevertError, match="opened"):
+        await nodes.revert(NODE, task_id=KEY)
+    assert agent.count_calls("start_installation") == 0
+
+
+def test_failed_installation_quotes_the_exception_and_not_its_frames() -> None:
+    cause = "java.lang.IllegalArgumentException: Could not resolve placeholder 'MY_SHELF'"
+    frames = ["\tat org.elasticsearch.cli.Command.main(Command.java:77)"] * 20
+    output = [f'Exception in thread "main" {cause}', *frames, "dpkg: error processing package elasticsearch"]
+    assert "placeholder 'MY_SHELF'" in append_tool_error("dpkg cannot install elasticsearch 8.19.0", output)

@@ -97,6 +97,8 @@ def explain_sandbox_failure(response: AgentResponse) -> str:
     status = response.get_value("status")
     console = _read_lines(response, "console")
     cause = explain_exit(ProcessExit(int(status) if status.isdecimal() else None), console) if console else ""
+    if tool := response.get_value("tool"):
+        return f"the package's scripts run {tool}, which fails without the unit's environment: {cause or 'no output'}"
     return cause or add_warnings(mask_passwords(response.get_value("cause")))
 
 

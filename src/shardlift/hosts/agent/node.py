@@ -13,6 +13,8 @@ from importlib import resources
 from itertools import takewhile
 from typing import Self
 
+from shardlift.engine_logs.entries import split_entries
+from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.full_disk import name_full_disk
@@ -210,8 +212,10 @@ def require_success(host: str, result: CompletedCommand) -> bytes:
 
 
 def append_tool_error(cause: str, output: Sequence[str]) -> str:
-    """Append the last output lines of the failed tool to the agent's error message."""
-    before = (line.strip() for line in takewhile(lambda line: not line.startswith(CAUSE_PREFIX), output))
+    """Append the failed tool's exception, or else its last output lines, to the agent's error message."""
+    before = [line.strip() for line in takewhile(lambda line: not line.startswith(CAUSE_PREFIX), output)]
+    if any(entry.has_trace for entry in split_entries(before)) and (exception := find_cause(before)):
+        return f"{cause} ({exception})"
     lines = [line[:_TOOL_LINE_MAX] for line in before if line and line not in cause and not line.startswith("sudo:")]
     return f"{cause} ({'; '.join(lines[-_TOOL_LINES:])})" if lines else cause
 

@@ -34,6 +34,7 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
         java_version=java_version,
         jvms=_parse_jvms(response),
         free=tuple((path, int(size)) for path, size in response.get_rows("free")),
+        dependent_units=response.get_values("dependent"),
         interferes=response.get_values("interferes"),
         plugins=response.parse_plugins(),
         extra_plugins=response.parse_plugins("extra"),

@@ -30,6 +30,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import Purpose
+from shardlift.model.observation import ServiceLocation
 from shardlift.releases.build_dates import parse_jar_build_date
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
@@ -41,7 +42,8 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
-    repair spare_records deleted_files outside_files trust_store sandbox_files jvms deprecation_log main"""
+    repair spare_records deleted_files outside_files trust_store sandbox_files jvms deprecation_log
+    settings_guard package_tools dependents index_files main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
 
@@ -288,6 +290,21 @@ class HostAgent(MoveAgent):
         text = "".join(f"{_sanitize_note_line(line)}\n" for line in lines).encode()
         await self._call("note", task_id, unit, hashlib.sha256(text).hexdigest(), stdin=text)
 
+    async def list_dependent_units(self, unit: str) -> tuple[str, ...]:
+        """Return the running units that systemd would stop together with the engine."""
+        return AgentResponse(await self._call("dependents", unit)).get_values("dependent")
+
+    async def start_dependent_units(self, unit: str, names: Sequence[str]) -> tuple[str, ...]:
+        """Start these units, and return those that have failed. Raises DriverError unless the engine is running."""
+        return AgentResponse(await self._call("start-dependents", unit, stdin=_join_lines(names))).get_values("failed")
+
+    async def find_missing_files(self, unit: str, paths: Sequence[str]) -> tuple[str, ...]:
+        return AgentResponse(await self._call("missing-files", unit, stdin=_join_lines(paths))).get_values("missing")
+
+    async def find_service(self, unit: str) -> ServiceLocation:
+        response = AgentResponse(await self._call("installed", unit))
+        return ServiceLocation(unit, *map(response.get_value, ("account", "home", "config")))
+
     async def list_other_engines(self, unit: str) -> tuple[str, ...]:
         """Return the units of the other engines that run on the host."""
         return tuple(row[-1] for row in AgentResponse(await self._call("neighbours", unit)).get_rows("neighbour"))
@@ -340,9 +357,12 @@ class HostAgent(MoveAgent):
         response = AgentResponse(await self._call("finish", task_id, unit))
         return InstallationOutcome(response.get_values("proposed"), tuple(describe_carried_files(response)))
 
-    async def start_revert(self, task_id: str, unit: str) -> bool:
-        """Start reverting the node. Return False if the old version was already restored and failed to start."""
-        return not AgentResponse(await self._call("revert", task_id, unit)).get_rows("refused")
+    async def find_revert_obstacle(self, task_id: str, unit: str) -> str:
+        """Return why the old version must not be restored, or an empty string."""
+        response = AgentResponse(await self._call("revert", task_id, unit))
+        if response.get_rows("opened"):
+            return "the new version has already opened its data"
+        return "an earlier attempt has failed" if response.get_rows("refused") else ""
 
     async def require_revertible(self, task_id: str, unit: str) -> None:
         """Raise DriverError unless the backup exists and the node's data directories can be emptied. Read-only."""
@@ -403,6 +423,10 @@ class HostAgent(MoveAgent):
                 )
         require_same_protocol(self.host.name, AgentResponse(probe.stdout))
         return (AGENT,)
+
+
+def _join_lines(lines: Sequence[str]) -> bytes:
+    return "".join(f"{line}\n" for line in lines).encode()
 
 
 def _is_agent_error(result: CompletedCommand) -> bool:

@@ -2,7 +2,7 @@
 
 import posixpath
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from shardlift.hosts.compose.container import Container, is_within_directory
 from shardlift.hosts.compose.demo_security import select_demo_files
@@ -15,6 +15,7 @@ from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
 
 _LIST_KEYSTORE = 'test ! -e "$2" || "$1" list'
+_LIST_ABSENT = 'cd "$1" && shift && for file; do test -e "$file" || printf "%s\\n" "$file"; done'
 
 
 async def check_node_files(
@@ -36,6 +37,16 @@ async def check_node_files(
         if keystore in lost and not await _has_custom_keystore_entries(services, node, container, engine):
             lost.remove(keystore)
     return report_lost_files(container, lost, plugins, {node.config: "config"}, node.user)
+
+
+async def find_absent_files(services: Services, node: ComposeNode, paths: Sequence[str]) -> tuple[str, ...] | None:
+    """Return the files that the node's container lacks, or None if it is not running."""
+    container = await services.find_container(node.service)
+    if container is None or container.status != "running":
+        return None
+    argv = ("docker", "exec", container.id, "sh", "-c", _LIST_ABSENT, "sh")
+    output = await services.docker.run(*argv, node.config, *paths, action=f"look for files in {node.service}")
+    return tuple(path for path in paths if path in output.decode(errors="replace").splitlines())
 
 
 async def list_changed_files(services: Services, sources: Sources, container: Container) -> set[str]:

@@ -1,6 +1,6 @@
 """Inspection of a project's nodes and staging of their new images."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import date, datetime
@@ -8,6 +8,7 @@ from datetime import date, datetime
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.compose import checks
+from shardlift.hosts.compose.container_files import find_absent_files
 from shardlift.hosts.compose.demo_security import check_demo_ca
 from shardlift.hosts.compose.deprecation_log import read_container_deprecations
 from shardlift.hosts.compose.discovery_config import read_container_discovery
@@ -63,6 +64,9 @@ class ComposeInspection(Hosts):
         self._services = services
         self._nodes = tuple(nodes)
         self._catalog = catalog
+
+    async def find_missing_files(self, node: Node, paths: Sequence[str]) -> tuple[str, ...] | None:
+        return await find_absent_files(self._services, self._get_compose_node(node), paths)
 
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         raise DriverError(

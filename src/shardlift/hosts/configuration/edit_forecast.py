@@ -1,7 +1,6 @@
 """Prediction of a node's configuration edits for releases whose default files are not on its host yet."""
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from shardlift.errors import DriverError
@@ -19,18 +18,21 @@ def add_predicted_edits(report: HostReport, source: EngineRelease, images: Seque
     """Return the report with the edits for each of these consecutive upgrades, unless it has them already."""
     files = dict(report.config_files)
     edits: dict[Version, tuple[str, ...]] = {}
+    problems: dict[Version, tuple[str, str]] = {}
     for image in images:
         target = EngineRelease(image.engine, image.version, secured=False)  # `node_can_start` checks the security
         changes = {}
         for name, content in files.items():
-            with suppress(DriverError):  # the file needs the operator's decision, which a rule reports
+            try:
                 changes[name] = _predict_change(name, content, source, target, predict_java_version(report, image))
+            except DriverError as error:  # the file needs the operator's decision
+                problems[image.version] = error.cause, error.remedy or f"edit {name}"
         files |= {name: change.content for name, change in changes.items()}
         is_major = source.version.major != target.version.major  # other releases rarely change the defaults
         merged = [name for name in MERGED_FILES if is_major and f"{report.config}/{name}" in report.edited]
         edits[image.version] = list_edits(changes, merged, report.symlinked_files)
         source = target
-    return replace(report, config_edits={**edits, **report.config_edits})
+    return replace(report, config_edits={**edits, **report.config_edits}, config_problems=problems)
 
 
 def _predict_change(name: str, content: bytes, source: EngineRelease, target: EngineRelease, java: int) -> ConfigChange:

@@ -1,6 +1,6 @@
 """Checks that a spare host has the directories, mounts and users that a node requires. Performs no I/O."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from shardlift.hosts.agent.moves import Footprint, NodeDirectory, PathStatus, Row, SpareHostReport
@@ -142,3 +142,9 @@ def _is_readonly(directory: NodeDirectory, status: PathStatus) -> bool:
     This includes a snapshot directory that would need a new owner, because Shardlift never changes its ownership.
     """
     return status.state == "readonly" or (status.state == "adoptable" and directory.kind == "repo")
+
+
+def warn_about_dependent_units(node: str, units: Sequence[str]) -> tuple[Finding, ...]:
+    reason = "these units on its old host stop together with the engine, and stay stopped after the move"
+    remedy = "move them too, or remove their dependency on the engine"
+    return (_build_finding(Severity.WARN, node, reason, format_names(units), remedy),) if units else ()

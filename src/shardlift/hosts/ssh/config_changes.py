@@ -73,7 +73,7 @@ class UnitConfigPlanner:
         except HostUnreachableError:
             raise
         except DriverError:
-            pass  # a file is unreadable or needs the operator's decision, which a rule reports
+            pass  # a file is unreadable, or needs the operator's decision, which the prediction reports
         return await asyncio.to_thread(add_predicted_edits, report, source, (image,))
 
     def list_mergeable_files(self, node: Node, image: Image, kind: str) -> tuple[str, ...]:

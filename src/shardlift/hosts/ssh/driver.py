@@ -21,6 +21,7 @@ from shardlift.hosts.relocation.node_move import (
     read_host_config_files,
     replace_address,
 )
+from shardlift.hosts.relocation.spare_host_checks import warn_about_dependent_units
 from shardlift.hosts.ssh.systemd_driver import SystemdDriver
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
@@ -109,7 +110,9 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         async def preview_move(name: str) -> tuple[NodeMove, tuple[Finding, ...]]:
             with track_activity(name, f"comparing it with {hosts[name].name}"):
                 move = await self._plan_move(nodes[name], hosts[name], to_zones.get(name))
-                return move, await move.check_new_host(await move.fetch_footprint(), _parse_settings_files(before))
+                findings = await move.check_new_host(await move.fetch_footprint(), _parse_settings_files(before))
+                units = () if hosts[name].model else await self.list_dependent_units(nodes[name])
+                return move, (*findings, *warn_about_dependent_units(name, units))
 
         previews = await map_concurrently(hosts, preview_move)
         now = dict(before)

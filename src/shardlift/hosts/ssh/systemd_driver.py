@@ -41,6 +41,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, HostReport, Image, InstalledPackage, Node, Rehearsal, Version
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import Purpose
+from shardlift.model.observation import ServiceLocation
 from shardlift.model.system_indices import StartupSettings
 from shardlift.releases.engine_release import EngineRelease
 from shardlift.timing.deadlines import Deadline
@@ -171,6 +172,18 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
     async def explain_exit(self, node: Node) -> str:
         return await self.get_agent(node).explain_exit(self.get_unit(node))
+
+    async def find_missing_files(self, node: Node, paths: Sequence[str]) -> tuple[str, ...]:
+        return await self.get_host_agent(node.address).find_missing_files(self.get_unit(node), paths)
+
+    async def find_service(self, node: Node) -> ServiceLocation:
+        return await self.get_host_agent(node.address).find_service(self.get_unit(node))
+
+    async def list_dependent_units(self, node: Node) -> tuple[str, ...]:
+        return await self.get_agent(node).list_dependent_units(self.get_unit(node))
+
+    async def start_dependent_units(self, node: Node, units: Sequence[str]) -> tuple[str, ...]:
+        return await self.get_agent(node).start_dependent_units(self.get_unit(node), units)
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, task_id: str) -> None:
         await self.get_agent(node).write_note(task_id, self.get_unit(node), lines)
@@ -332,12 +345,16 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             raise
         except DriverError as error:
             raise CannotRevertError(error.message, remedy=error.remedy) from None
-        if not await self.get_agent(node).start_revert(task_id, self.get_unit(node)):
-            raise CannotRevertError("it also failed to start before")
+        await self._require_revertible(node, task_id)
         await self.stop(node, timeout_s=_REVERT_STOP_S)
+        await self._require_revertible(node, task_id)  # the new version may have run until now
         await self._install_package(node, package, version, task_id)
         await self.start(node)
         return f"{package}:{version}"
+
+    async def _require_revertible(self, node: Node, task_id: str) -> None:
+        if obstacle := await self.get_agent(node).find_revert_obstacle(task_id, self.get_unit(node)):
+            raise CannotRevertError(obstacle)
 
     async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         await self.get_agent(node).require_programs(Purpose.INSTALL)

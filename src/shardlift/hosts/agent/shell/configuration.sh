@@ -41,27 +41,3 @@ rewritten() { # say which files someone else has changed since Shardlift wrote t
         ! is_edited "$conf/$name" "$digest" || echo "another program has changed $conf/$name since Shardlift wrote it"
     done
 }
-
-guard_settings() { # against the demo configuration; the file stays as it is until `restore_settings`
-    name=$product.yml settings=$task/$unit/settings
-    test $product = opensearch || return 0
-    if ! test -e "$settings"; then # or an earlier installation was interrupted
-        ! as_engine grep -qE "^[\"']?plugins\.security\.[a-z]" "$conf/$name" || return 0
-        write_list "$settings.link" "$(as_engine readlink -- "$conf/$name")"
-        as_engine cat "$conf/$name" >"$settings.new" && commit_file "$settings" ||
-            fail "the agent cannot save $conf/$name" "make the file readable by the user $user, and check the disk at $STATE"
-    fi
-    { cat "$settings" && printf '\n%s\n' "$DEMO_GUARD"; } >"$settings.guarded" || fail_write "$settings.guarded"
-    write_file "$(sha256sum <"$settings.guarded" | cut -c 1-64)" <"$settings.guarded"
-}
-
-restore_settings() {
-    name=$product.yml settings=$task/$unit/settings
-    test -e "$settings" || return 0
-    if test -s "$settings.link"; then
-        in_configuration ln -sfn -- "$(cat "$settings.link")" "$conf/$name" && in_configuration sync "$conf" ||
-            fail "cannot link $conf/$name again" "retry"
-    else
-        write_file "$(sha256sum <"$settings" | cut -c 1-64)" <"$settings"
-    fi && remove_record "$settings" && rm -f "$settings.guarded" "$settings.link"
-}

@@ -64,7 +64,38 @@ deb_extract() { dpkg-deb -x "$1" .; } # FILE
 
 deb_read_file() { dpkg-deb --fsys-tarfile "$1" | tar -xOf - --occurrence=1 ".$2"; } # FILE PATH
 
-deb_installer() { echo dpkg --force-confold -i; }
+deb_manager() { echo dpkg; }
+
+deb_install_with_scripts() { call_installer dpkg --force-confold -i; }
+
+DEB_SCRIPTS='preinst prerm postrm postinst' # the last one marks the end of `deb_restore_scripts`
+# dpkg has no option to skip the scripts. It gets those of a new package from dpkg-deb, which it finds in PATH.
+HIDE_SCRIPTS='#!/bin/sh
+PATH=${PATH#*:} dpkg-deb "$@" || exit
+test "$1" != --control || { cd "$3" && rm -f '$DEB_SCRIPTS'; }'
+
+find_deb_script() { dpkg-query --control-path "$package" "$1" | grep .; } # NAME
+
+deb_install_without_scripts() {
+    local script file programs="$task/$unit/programs"
+    for script in $DEB_SCRIPTS; do ! file=$(find_deb_script "$script") || remove_record "$file"; done
+    { make_directory "$programs" && printf '%s\n' "$HIDE_SCRIPTS" >"$programs/dpkg-deb" && chmod 700 "$programs/dpkg-deb"; } ||
+        fail_write "$programs/dpkg-deb"
+    call_installer env "PATH=$programs:$PATH" dpkg --force-confold -i
+}
+
+deb_restore_scripts() { # later upgrades and removals need them
+    local script file control="$task/$unit/control"
+    { ! find_deb_script postinst >/dev/null && test -e "$(staged_file deb)"; } || return 0
+    file=$(find_deb_script md5sums) || return 0
+    { rm -rf "$control" && dpkg-deb --control "$(staged_file deb)" "$control"; } || fail_write "$control"
+    for script in $DEB_SCRIPTS; do
+        test -e "$control/$script" || continue
+        { install -m 755 -T -- "$control/$script" "${file%.*}.$script.new" && commit_file "${file%.*}.$script"; } ||
+            fail_write "${file%.*}.$script"
+    done
+    rm -rf "$control"
+}
 
 deb_verify() { dpkg --verify "$package"; }
 

@@ -44,9 +44,6 @@ diagnose() {
     installed | sed 's/^state/package_state/'
     describe
     put product "$product"
-    put account "$user"
-    put home "$home"
-    put config "$conf"
     put config_writer "$(root_only "$conf" && echo root || echo "$user")"
     put unit_file "$load" "$(show UnitFileState)"
     put installed_at_s "$(list_installation_times | sort -n | tail -n 1)"

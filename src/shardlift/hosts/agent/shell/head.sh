@@ -13,6 +13,7 @@
 #     installed UNIT                        package and version, and the engine version that the next start would run
 #     changed-files UNIT                    what differs from the release, also outside the engine's home; for an archive,
 #                                           standard input lists the original files
+#     missing-files UNIT                    which of the files on standard input the engine cannot read
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     stage-trust-store UNIT                if the JDK's trust store was changed, stage the original, or name the package that has it
@@ -38,6 +39,8 @@
 #     ask KEY SECONDS                       send it the HTTP requests on standard input, and print 4 MiB of answers; NUL ends each
 #     sandbox-end                           delete it
 #     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine
+#     dependents UNIT                       the running units that a stop would also stop
+#     start-dependents UNIT                 start the units on standard input if the engine runs, and name those that fail
 #     note KEY UNIT SHA256                  standard input becomes a comment in the drop-in that keeps the engine stopped
 #     backup KEY UNIT                       save the configuration folder; `install` and `write` require this
 #     preflight KEY UNIT PACKAGE VERSION    fail if `install` could not begin: package lock, disk space, directories
@@ -47,7 +50,7 @@
 #     finish KEY UNIT                       the configuration is complete: from now on, anything may start the engine
 #     read UNIT NAME, saved KEY UNIT NAME   a configuration file as it is, and from the backup
 #     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest
-#     revert KEY UNIT                       whether the old version was restored before and refused to start
+#     revert KEY UNIT                       whether the old version was restored before, or the new one has opened the data
 #     revertible KEY UNIT                   fail unless the backup exists and the node can be emptied
 #     neighbours UNIT                       the other engines that run on this host
 #     reboot KEY UNIT                       reboot the host once, while the engine is stopped; it stays down until `start`
@@ -80,7 +83,7 @@
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=9 # see compatibility.py
+PROTOCOL=10 # see compatibility.py
 running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages
@@ -91,5 +94,3 @@ SOURCES=/etc/yum.repos.d # of dnf
 UNITS=/etc/systemd/system
 ANALYZER=opensearch-performance-analyzer.service
 LOCK_SECONDS=120     # how long we wait for another package manager
-# OpenSearch's packages add a demo configuration, unless the file has a security setting. No engine starts with this one.
-DEMO_GUARD='plugins.security.shardlift: true # Shardlift is installing a package, and removes this line afterwards'

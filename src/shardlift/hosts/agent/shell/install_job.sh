@@ -84,6 +84,9 @@ install_release() {
         echo "the keystore stays as it is"
     }
     flush_installation
+    record_metadata
+    test ! -e "$task/$unit/restored" || set_marker "$task/$unit/reverted" # that has failed, so there is no second revert
+    remove_task_markers restored
     set_marker "$task/$unit/unconfigured"
 }
 
@@ -116,7 +119,7 @@ print_job_error() { # STATE. On a full disk, the job could record neither its er
 }
 
 installing() {
-    local state error=''
+    local state lines error=''
     ! is_running || { while_true 3 test ! -e "$task/ended" && test -e "$task/ended" && while_true 1 is_running; }
     state=$(job_state)
     test ! -e "$task/output" || error=$(print_job_error "$state")
@@ -127,7 +130,8 @@ installing() {
     test -z "$(find "$task" -maxdepth 2 -name incomplete)" || put incomplete yes
     test "$state" = running || report_unfinished_units
     printf '%s\n' "$error" | sed -n 's/^shardlift-host: /failure	/p; s/^remedy: /remedy	/p'
-    tail -n 20 "$task/output" | while read -r one; do put output "$one"; done
+    test "$state" = failed && lines=300 || lines=20 # the cause comes before a long stack trace
+    tail -n $lines "$task/output" | while read -r one; do put output "$one"; done
 }
 
 finish() {

@@ -3,10 +3,9 @@
 next_start() {
     installed
     put unit_file "$load" "$(show UnitFileState)"
-    put home "$home"
-    put config "$conf"
     certificates
     interference
+    report_dependents
     put keystore "$(keystore)"
     problem=$(check_data_paths "$(proven_data_paths)" 2>&1) ||
         put unmovable "$(echo "$problem" | sed -n 's/^shardlift-host: //p')" "$(echo "$problem" | sed -n 's/^remedy: //p')"

@@ -60,23 +60,35 @@ find_installer_java() { # Elasticsearch 6 bundles no JDK, and its scripts do not
     test -z "$java" || ! is_roots "$java/bin" || echo "$java"
 }
 
-run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
-    local installer java map_count cause status=0
-    installer=$(installation installer) java=$(find_installer_java) map_count=$(cat "$MAP_COUNT")
+call_installer() { # [COMMAND ...] with the package as its last argument; set output
+    local java
+    java=$(find_installer_java)
     # Each file must be on disk before it replaces the old one. rpm does that only on request, and dpkg can be configured not to.
-    if test "$format" = rpm; then set -- --define '_flush_io 1'; else set -- --refuse-unsafe-io; fi
+    if test "$format" = rpm; then set -- "$@" --define '_flush_io 1'; else set -- "$@" --refuse-unsafe-io; fi
     # Some packages fail without an admin password, which only the demo configuration uses.
-    # shellcheck disable=SC2086 # a command with options
     patient env DEBIAN_FRONTEND=noninteractive DISABLE_INSTALL_DEMO_CONFIG=true ${java:+"JAVA_HOME=$java"} \
         OPENSEARCH_INITIAL_ADMIN_PASSWORD="$(cat /proc/sys/kernel/random/uuid)-Aa1" \
-        sh -c 'umask 022 && exec "$@"' sh $installer "$@" "$(staged_file "$format")" || status=$?
+        sh -c 'umask 022 && exec "$@"' sh "$@" "$(staged_file "$format")"
+}
+
+install_or_skip_scripts() { # set output. The saved version has run before, so it does not need its scripts.
+    ! installation install_with_scripts || return 0
+    { is_saved_version && ! locked "$output"; } || return
+    printf '%s\n' "$output" "Installing $package $version again, without the package's scripts"
+    installation install_without_scripts
+}
+
+run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
+    local map_count cause status=0
+    map_count=$(cat "$MAP_COUNT")
+    install_or_skip_scripts || status=$?
     # The scripts apply the package's sysctl file, which overrides the operator's numbered ones.
     test "$(cat "$MAP_COUNT")" -ge "$map_count" || echo "$map_count" >"$MAP_COUNT"
     test "$status" != 0 || { printf '%s\n' "$output" && return; }
     printf '%s\n' "$output" | sed '/^Errors were encountered/,$d' >&2
     explain "$output"
     cause=$(printf '%s\n' "$output" | sed -n '/^dpkg: error processing/ { n; s/^ *//p; }' | head -n 1)
-    fail "${installer%% *} cannot install $package $version: ${cause:-$(printf '%s\n' "$output" | tail -n 1)}" \
+    fail "$(installation manager) cannot install $package $version: ${cause:-$(printf '%s\n' "$output" | tail -n 1)}" \
         "fix the cause, then try again"
 }
 
@@ -161,6 +173,7 @@ restore_package() {
         set_aside_later_changes
         replace_package >/dev/null
     fi
+    installation restore_scripts
     finish_package
     restore_home_files
     test ! -e "$(saved_state)/was-held" || installation is_held || hold_package

@@ -285,6 +285,7 @@ $(check_sandbox)
     # Or Elasticsearch would make its own certificates in an empty data folder, and hide that the node has none.
     test ! -d $home/lib/cli-launcher || set -- "\$@" -Expack.security.autoconfiguration.enabled=false
     set -- "\$@" $(print_overrides)
+    $(print_tool_trial)
     $(close_configuration)
     $home/bin/$product "\$@" <"\$secret"
     echo "node ended with \$?"
@@ -360,6 +361,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
     collect_errors
     test -n "$answer" || { test -n "$up" && ! has_ended; } || explain_rehearsal
     case $answer in *' 500 '*) rehearsed no "the node responds to every request with $answer" ;; esac
+    check_package_tools
     check_copied_heap
     { printf '%s\n' "$inputs" && put seconds "$up"; } >"$REHEARSAL/result"
     check_copied_certificates
@@ -368,7 +370,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
 }
 
 collect_errors() { # from what the copy has printed
-    grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
+    grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^package tool: |^ *$|<clinit>' \
         "$REHEARSAL/out" 2>/dev/null | cut -c 1-2000 | tail -n 15 >"$REHEARSAL/errors"
 }
 
@@ -384,7 +386,7 @@ refused_index() { # print the exception that names an index, with its causes: th
 report_exit() { # GUESS of the cause, which Shardlift uses if it finds none in the output
     (rehearsed no "$1")
     put status "$(sed -n 's/^node ended with //p' "$REHEARSAL/out" | tail -n 1)"
-    tail -c $LOG_BYTES "$REHEARSAL/out" | grep -av '^node ended with' | label_lines console
+    tail -c $LOG_BYTES "$REHEARSAL/out" | grep -avE '^(node ended with|package tool: )' | label_lines console
     exit 0
 }
 

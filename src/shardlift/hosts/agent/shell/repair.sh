@@ -64,19 +64,6 @@ remove_plugin_configuration() { # NAME: the files that an earlier attempt has ad
 
 has_temporary_edits() { test -e "$task/$unit/settings" || as_engine test -e "$conf/$product.keystore.shardlift-original"; }
 
-remove_demo_guard() { # that an earlier agent has left. The operator may have edited the file since.
-    local name settings="$task/$unit/settings"
-    test -e "$settings" || return 0
-    describe_folders
-    name=$product.yml
-    as_engine grep -qxF -- "$DEMO_GUARD" "$conf/$name" || return 0
-    if ! as_engine cmp -s -- "$conf/$name" - <"$settings.guarded"; then
-        as_engine grep -vxF -- "$DEMO_GUARD" "$conf/$name" >"$settings.new" || fail_write "$settings"
-        { rm -f "$settings.link" && commit_file "$settings"; } || fail_write "$settings"
-    fi
-    restore_settings
-}
-
 mark_complete() { append_record "$(guard)" '# complete'; } # appended, because that rarely needs free space
 
 # `unconfigured` exists from the installation of a new release until `finish`. The guard has been on for all that time.

@@ -11,7 +11,7 @@ save_installation() { # everything but config.tar and the programs, which only r
     local state plugin file package found
     state=$(saved_state) package=$(installed_package)
     set_marker "$task/$unit/saving"
-    (cd "$task/$unit" && rm -rf reverted refused installed-files before-installation "$state/files" "$state/was-held" "$state/preinstalled")
+    (cd "$task/$unit" && rm -rf reverted restored refused metadata installed-files before-installation "$state/files" "$state/was-held" "$state/preinstalled")
     write_record "$task/$unit/engine" "$(readlink -f -- "$home")"
     found=$(installed_version | grep .) || fail "cannot tell which version is installed in $home" "repair the installation, then try again"
     write_record "$task/$unit/version" "$found"
@@ -35,19 +35,23 @@ save_installation() { # everything but config.tar and the programs, which only r
 }
 
 restore_installation() { # the node is stopped, and `version` is the saved one
+    local keeps_repairs=''
     installation preflight
     systemctl stop "$ANALYZER" 2>/dev/null
+    # From this marker until another release is installed, every edit is a repair of the saved version's files.
+    test ! -e "$task/$unit/restored" || keeps_repairs=yes
     record_installed_files
     unhide_keystore                      # of an interrupted installation, or it would later replace the saved one
     restore_configuration                # the scripts of the old package must find the old keystore
     remove_record "$task/$unit/settings" # of an interrupted installation; the saved file has replaced it
     restore_unit_files
+    set_marker "$task/$unit/restored"
     watch_configuration
-    installation restore
+    (installation restore) || { record_installed_files; exit 1; }
     record_installed_files
     restore_configuration # these scripts also edit and add files
     restore_unit_files
-    rm -f "$task/$unit/proposed"
+    rm -f "$task/$unit/proposed" "$task/$unit/metadata"
     systemctl daemon-reload
     flush_installation
     remove_task_markers unconfigured
@@ -58,6 +62,7 @@ restore_unit_files() {
     saved=$(saved_state)/files
     test -d "$saved" || return 0
     find "$saved" -type f -printf '/%P\n' | while read -r file; do
+        case ${keeps_repairs-}$file in yes/etc/*) test ! -s "$file" || continue ;; esac
         cmp -s "$saved$file" "$file" || restore_unit_file "$saved$file" "$file" ||
             fail "cannot restore $file" "check that only root can write to its directory, then try again"
     done || exit
@@ -117,11 +122,24 @@ remove_demo_certificates() {
     rm -rf "$copy"
 }
 
+# --- whether a new release has opened the data. Each engine rewrites the node's metadata when it does.
+
+list_metadata_files() { # DATA_PATH
+    as_engine find "$1/_state" "$1/nodes/0/_state" -maxdepth 1 -type f ! -name write.lock -printf '%p %T@\n' 2>/dev/null | sort
+}
+
+digest_metadata() { for_each_path "$(likely_data_paths)" list_metadata_files | sha256sum; }
+
+record_metadata() { test -e "$task/$unit/metadata" || write_record "$task/$unit/metadata" "$(digest_metadata)"; }
+
 # --- verbs
 
 revert() {
     need_backup
     test ! -e "$task/$unit/refused" || put refused yes
+    test -s "$task/$unit/metadata" || return 0
+    describe
+    test "$(digest_metadata)" = "$(cat "$task/$unit/metadata")" || put opened yes
 }
 
 revertible() {

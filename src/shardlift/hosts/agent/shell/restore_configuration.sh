@@ -45,8 +45,10 @@ must_restore() { # COPY NAME
         return 1
     fi
     ! is_behind_link "$2" || return 1
-    as_engine test ! -e "$conf/$2" || is_settings_file "$2" || is_from_installation "$2"
+    as_engine test ! -e "$conf/$2" || { is_settings_file "$2" && ! is_repaired "$2"; } || is_from_installation "$2"
 }
+
+is_repaired() { test -n "${keeps_repairs-}" && as_engine test -s "$conf/$1" -a -r "$conf/$1"; } # NAME of a changed file
 
 must_remove() { # COPY NAME
     test ! -e "$1/$2" && test ! -L "$1/$2" || return 1
@@ -56,7 +58,9 @@ must_remove() { # COPY NAME
         as_engine test -r "$conf/$2" || return 1
     fi
     case $2 in
-    jvm.options.d/*.options | elasticsearch.keystore | opensearch.keystore | elasticsearch.yml | opensearch.yml) ;;
+    jvm.options.d/*.options | elasticsearch.keystore | opensearch.keystore | elasticsearch.yml | opensearch.yml)
+        ! is_repaired "$2" || is_from_installation "$2"
+        ;;
     *.dpkg-* | *.rpmnew | *.rpmsave | kirk.pem | kirk-key.pem) ;; # the last two are OpenSearch's demo certificates
     *) is_from_installation "$2" ;;
     esac

@@ -115,7 +115,18 @@ rpm_extract() { rpm2cpio "$1" | cpio -idm --quiet; } # FILE
 
 rpm_read_file() { rpm2cpio "$1" | cpio -i --quiet --to-stdout ".$2"; } # FILE PATH
 
-rpm_installer() { echo rpm -U --oldpackage --replacepkgs; }
+rpm_manager() { echo rpm; }
+
+# The scripts get the number of versions in the database, and Elasticsearch's accept at most 2. A first run without them
+# also deletes the files of the version that an interruption has left.
+rpm_install_with_scripts() {
+    test "$(rpm -q "$package" | wc -l)" -le 1 || rpm_install_without_scripts || return
+    call_installer rpm -U --oldpackage --replacepkgs
+}
+
+rpm_install_without_scripts() { call_installer rpm -U --oldpackage --replacepkgs --noscripts; }
+
+rpm_restore_scripts() { :; } # the database has them anyway
 
 rpm_verify() { rpm -V --nodeps --noscripts "$package"; }
 

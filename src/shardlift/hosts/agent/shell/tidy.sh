@@ -14,7 +14,7 @@ tidy() {
     ! is_running || fail "the installation $key is still running" "wait for it to finish: installing $key"
     for unit in $(list_names "$task" '*.service'); do
         test -e "$task/$unit/settled" || need_complete # on a spare host, no node needs the package
-        remove_demo_guard
+        remove_settings_guard
         guard_off
         rm -f "$REHEARSED-$unit"
         test ! -e "$task/$unit/settled" || { unsettle && continue; }

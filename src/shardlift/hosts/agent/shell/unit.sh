@@ -140,6 +140,9 @@ installed() {
     put version "$(installed_version)"
     put state "$(package_state)"
     put engine_version "$(engine_version)"
+    put account "$user"
+    put home "$home"
+    put config "$conf"
     configured_data_paths | while IFS= read -r folder; do put data "$folder"; done
 }
 
