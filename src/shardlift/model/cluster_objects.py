@@ -1,10 +1,11 @@
 """Cluster objects that applications depend on: templates, pipelines, stored scripts, lifecycle policies and aliases."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from shardlift.model.analysis_files import list_analysis_files
 from shardlift.model.ism import IsmPosition, IsmState
 
 Body = Mapping[str, Any]
@@ -114,6 +115,7 @@ class ClusterObjects:
     `unreadable`: the items that could not be read, usually because of a missing permission.
     `read_errors`: the error for each of these items, unless a missing permission was the cause.
     `placements`: the settings that decide where each index can start. They are read only for a snapshot.
+    `index_files`: the files that the analyzers of each index read. A saved instance has these instead of `indices`.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -126,10 +128,16 @@ class ClusterObjects:
     read_errors: Mapping[str, str] = field(default_factory=dict)
     is_ilm_stopped: bool = False
     placements: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    index_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     @property
     def ism(self) -> IsmState:
         return IsmState(self.get_definitions(ObjectKind.ISM_POLICY), self.ism_positions)
+
+    def condense(self) -> ClusterObjects:
+        """Return the part that is saved with a snapshot, which has the indices' settings itself."""
+        files = {name: tuple(list_analysis_files(links.settings)) for name, links in self.indices.items()}
+        return replace(self, indices={}, index_files={name: own for name, own in files.items() if own})
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})

@@ -15,7 +15,9 @@ from shardlift.model.backups import REPOSITORY
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.snapshot import RepositoryWriter
 
-REPAIR_STORAGE = "repair its storage; if the engine has disabled the repository, register it again"
+REPAIR_STORAGE = (
+    "repair its storage; if the engine has disabled the repository, unregister it, and then register it again"
+)
 _ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
 _OWN = {RepositoryWriter.NOBODY, RepositoryWriter.THIS_CLUSTER}
 _MAY_BE_OWN = _OWN | {RepositoryWriter.OTHER_TOOL}

@@ -67,7 +67,9 @@ def get_vendor_package_name(node: ObservedNode, version: Version) -> str:
 
 
 def find_systemd_unit(node: ObservedNode) -> str | None:
-    """Return the systemd unit that the node's package installs, or None if it is unknown."""
+    """Return the node's systemd unit as its host reported it, or else its package's. None if it is unknown."""
+    if node.service or node.neighbors:
+        return node.service.unit.removesuffix(".service") if node.service else None
     product = detect_product(node.home)
     return product.package if product else str(node.engine) if is_vendor_packaged(node) else None
 

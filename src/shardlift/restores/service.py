@@ -56,6 +56,7 @@ from shardlift.planning.restore.remedies import warn_about_unfinished_copies
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.restores.completion import RestoreFinisher
 from shardlift.restores.failures import explain_failures
+from shardlift.restores.index_files import check_index_files
 from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
 from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan_placement
 from shardlift.restores.sequence import RestoreSequence
@@ -239,7 +240,8 @@ class RestoreService:
             await changes.settle(RESTORE_SUBJECT)
             planned = await _plan_on_target(engine, request)
             plan, contents = planned.plan, planned.contents
-            warnings += planned.warnings
+            hosts = self._backend.get_cluster_driver(target)
+            warnings += (*planned.warnings, *await check_index_files(engine, hosts, target, plan, saved))
             clock = self._backend.get_clock(target, self._clock)
             overwrite = OverwriteGuard(
                 self._snapshots, clock, engine, lease, changes, target, plan, planned.existing_names, planned.streams

@@ -43,7 +43,7 @@ class SnapshotObjectStore:
         `listed` holds the UUIDs of the cluster's other snapshots, whose entries are always kept. The remaining entries
         are pruned to the newest `_UNLISTED_MAX`.
         """
-        packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
+        packed = base64.b64encode(zlib.compress(to_json(objects.condense()).encode())).decode()
         query = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
         async with self._database.write() as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))

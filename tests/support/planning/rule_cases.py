@@ -71,6 +71,10 @@ BLOCKS: dict[str, RuleInput] = {
         hosts={NAMES[0]: replace(HOST, missing_programs=MissingPrograms(("tar",)))}
     ),
     "hosts_ready": make_rule_input(hosts={NAMES[0]: replace(HOST, offered=("2.19.4",))}),
+    "index_files_present": make_rule_input(
+        indices=(make_observed_index(settings={"index.analysis.filter.own.stopwords_path": "stop.txt"}),),
+        missing_files={NAMES[0]: ("stop.txt",)},
+    ),
     "node_can_start": make_rule_input(
         hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, has_vendor_command=True))}
     ),

@@ -6,11 +6,12 @@ an interruption. `tests/real/hosts/test_installation_contract.py` compares their
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 
 from shardlift.messages.quoting import command
 from shardlift.messages.scripts import build_script, comment
-from shardlift.model import EngineKind, Image
+from shardlift.model import EngineKind, Image, ObservedNode
+from shardlift.model.observation import ServiceLocation
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 
 DEMO_GUARD = "plugins.security.shardlift: true"
@@ -21,6 +22,7 @@ _PLUGIN_URLS = {
     EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
     EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
 }
+_WITH_DEFAULTS = "with_defaults "
 _AGENT_OPTIONS = (
     "21-:-javaagent:agent/opensearch-agent.jar",
     "21-:--add-opens=java.base/java.nio=$modules",
@@ -33,17 +35,18 @@ def is_official_plugin(name: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class EngineService:
-    """A node's systemd unit, with its user and directories."""
+class EngineService(ServiceLocation):
+    """The commands for a node's systemd unit."""
 
-    unit: str
-    user: str
-    home: str
-    config: str
+    engine: EngineKind
 
     @classmethod
-    def from_vendor_defaults(cls, engine: EngineKind) -> EngineService:
-        return cls(f"{engine}.service", str(engine), f"/usr/share/{engine}", f"/etc/{engine}")
+    def from_node(cls, node: ObservedNode) -> EngineService:
+        """Return the service that the node's host has reported, or else that of the vendor's package."""
+        engine = str(node.engine)
+        defaults = f"{engine}.service", engine, f"/usr/share/{engine}", f"/etc/{engine}"
+        unit, user, home, config = astuple(node.service) if node.service else defaults
+        return cls(unit, user, home, config, node.engine)
 
     def build_script(self, commands: Iterable[str]) -> str:
         """Build a script for root, with the shell functions that the commands call.
@@ -52,6 +55,8 @@ class EngineService:
         as that user, and `as_editor` does so if that user can write to the configuration directory.
         """
         lines = list(commands)
+        if any(_WITH_DEFAULTS in line for line in lines):
+            lines[:0] = self._iter_defaults_function()
         if any("as_editor " in line for line in lines):
             lines[:0] = (
                 command("editor() {{ as_engine test -w {} && echo {} || echo root; }}", self.config, self.user),
@@ -60,6 +65,20 @@ class EngineService:
         if any("as_engine " in line for line in lines):
             lines[:0] = (command('as_engine() {{ runuser -u {} -- "$@"; }}', self.user), "cd /")
         return build_script(lines, sudo=True)
+
+    def iter_engine_check(self, *, is_assumed: bool) -> Iterator[str]:
+        """Yield commands that fail if another unit runs from the home directory, or the node has other files."""
+        yield comment("Only this unit may run from the files that change.")
+        yield command("for jvm in $(grep -lszx -- {} /proc/[0-9]*/cmdline); do", f"-D[a-z]*.path.home={self.home}")
+        yield 'unit=$(grep -som 1 "[^/]*[.]service$" ${jvm%/*}/cgroup) || continue'
+        yield "[[ $unit != *-analyzer.service ]] || continue"
+        yield command('test "$unit" = {} || fail "$unit also runs this engine"', self.unit)
+        if is_assumed:
+            yield command(
+                'grep -qz -- {} $jvm || fail "the node has another configuration directory"',
+                f"path.conf={self.config}/*$",
+            )
+        yield "done"
 
     def iter_start_guard(self) -> Iterator[str]:
         """Yield commands that keep the node down until the script ends. A mask has no effect on a unit in /etc."""
@@ -76,6 +95,17 @@ class EngineService:
         yield command("rm -f {}", self._guard_file)
         yield "systemctl daemon-reload"
         yield command("systemctl start {}", self.unit)
+
+    def _iter_defaults_function(self) -> Iterator[str]:
+        """Yield a function that runs a command while each variable in the settings has a default, as the agent does."""
+        yield comment("The tools of the engine fail on a variable that only its unit sets.")
+        yield command("settings={}", f"{self.config}/{self.engine}.yml")
+        yield 'has_variable() { as_editor grep -qs "^[^#]*[$]{" "$settings"; }'
+        yield 'edit_variables() { as_editor sed -E -i --follow-symlinks "$1" "$settings"; }'
+        yield r'add_defaults() { edit_variables "s/([$][{][^{}:]+)[}]/\1:shardlift-unset}/g"; }'
+        yield 'remove_defaults() { edit_variables "s/:shardlift-unset[}]/}/g"; }'
+        yield 'try() { add_defaults; code=0; "$@" || code=$?; remove_defaults; return $code; }'
+        yield 'with_defaults() { if has_variable; then try "$@"; else "$@"; fi; }'
 
     @property
     def _guard_file(self) -> str:
@@ -100,6 +130,7 @@ class PackageInstallation:
     may_lack_bundled_plugins: bool = True
     may_engine_own_home: bool = True
     may_use_demo_file_names: bool = True
+    may_have_variables: bool = True
     interrupted_directory: str = ""
 
     def get_plugin_file(self, name: str) -> str:
@@ -198,7 +229,7 @@ class PackageInstallation:
         for name in downloaded:
             if self.may_engine_own_home:
                 yield command("chmod a+r {}", self.get_plugin_file(name))
-            tool = f'{as_owner}"$home/bin/{self.image.engine}-plugin"'
+            tool = f'{_WITH_DEFAULTS * self.may_have_variables}{as_owner}"$home/bin/{self.image.engine}-plugin"'
             yield tool + command(" install --batch {}", f"file://{self.get_plugin_file(name)}")
 
     def iter_jvm_options_edit(self) -> Iterator[str]:
@@ -268,7 +299,7 @@ class PackageInstallation:
             yield comment("The package needs this directory, which systemd removes.")
             yield "mkdir -p /var/run/opensearch"
         yield f"export DEBIAN_FRONTEND=noninteractive {self._demo_variable}".rstrip()
-        yield self._build_apt_command("-o Dpkg::Options::=--force-confold")
+        yield self._installer_prefix + self._build_apt_command("-o Dpkg::Options::=--force-confold")
         yield command("test ! -s $progress/held || apt-mark hold {}", self.package)
 
     def _iter_dnf_install(self) -> Iterator[str]:
@@ -277,7 +308,7 @@ class PackageInstallation:
         yield command("if test $(rpm -q {} | wc -l) != 1 && rpm -q {}; then", self.package, release)
         yield command("rpm --erase --justdb --nodeps --noscripts {}", release)
         yield "fi"
-        yield self._demo_variable + self._build_dnf_command("--assumeyes")
+        yield self._demo_variable + self._installer_prefix + self._build_dnf_command("--assumeyes")
         yield comment("Move a version lock to the new version.")
         yield f'move="s/[0-9]+[.][0-9]+[.][0-9]+/{self.image.version}/"'
         yield "for file in /etc/dnf/plugins/versionlock.list /etc/dnf/versionlock.toml; do"
@@ -285,6 +316,11 @@ class PackageInstallation:
         dnf5_lock = f"/^name *= *.{self.package}.$/,/packages]]/"
         yield f'test ! -e $file || sed -i -E -e "{dnf4_lock}$move" -e "{dnf5_lock}$move" $file'
         yield "done"
+
+    @property
+    def _installer_prefix(self) -> str:
+        """Only Elasticsearch's packages run a tool that reads the settings."""
+        return _WITH_DEFAULTS * (self.may_have_variables and self.image.engine is EngineKind.ELASTICSEARCH)
 
     @property
     def _demo_variable(self) -> str:

@@ -1,5 +1,6 @@
 """Shell commands and instructions for manually reverting a rejected canary to its old version."""
 
+from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.messages.scripts import comment
 from shardlift.model import Image, ObservedNode
@@ -26,11 +27,9 @@ def describe_manual_rejection(node: ObservedNode | None, old: Image, data: str) 
     if node is not None and can_upgrade_by_command(node, old) and (paths := parse_safe_data_paths(data)):
         line = _build_revert_command(node, old, paths)
         return advise(
-            "first {} from /etc/{}/{}.yml, if it is there; then run `{}`. Later you can delete the {}* "
-            "directory in each data path",
+            "first {} from {}, if it is there; then run `{}`. Later you can delete the {}* directory in each data path",
             BOOTSTRAP_REMOVAL,
-            old.engine,
-            old.engine,
+            f"{EngineService.from_node(node).config}/{old.engine}.yml",
             line,
             SET_ASIDE_PREFIX,
         )
@@ -48,19 +47,21 @@ def _build_revert_command(node: ObservedNode, old: Image, paths: tuple[str, ...]
     or inside the engine's data files.
     """
     engine, (saved, files) = old.engine, get_canary_backup_files(old.engine, node.version)
+    service = EngineService.from_node(node)
+    settings, config = (command("{}", path) for path in (f"{service.config}/{engine}.yml", service.config))
     checks = (
+        *service.iter_engine_check(is_assumed=node.service is None),
         "set -o pipefail",
         f"saved={saved}",
         f"ls $saved/{files[-1]}",
         comment("With this setting, an empty node could form a new cluster."),
-        f'! as_editor grep -E "{_BOOTSTRAP_LINE}" /etc/{engine}/{engine}.yml || fail "remove this setting first"',
+        f'! as_editor grep -E "{_BOOTSTRAP_LINE}" {settings} || fail "remove this setting first"',
         *iter_mount_check(paths),
     )
     after_stop = (
         comment("Restore the files that the new version has changed."),
-        f"tar -c -C $saved {' '.join(files)} | as_editor tar -xp --backup=numbered -C /etc/{engine}",
+        f"tar -c -C $saved {' '.join(files)} | as_editor tar -xp --backup=numbered -C {config}",
         *iter_data_move_commands(paths),
     )
     cleanup = (f"rm $saved/{{{','.join(files)}}}", "rmdir --ignore-fail-on-non-empty $saved")
-    service = EngineService.from_vendor_defaults(engine)
     return service.build_script((*checks, *iter_install_commands(node, old, after_stop), *cleanup))

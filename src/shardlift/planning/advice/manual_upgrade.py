@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Iterator, Sequence
 
+from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.messages.scripts import build_script, comment
@@ -26,8 +27,10 @@ def build_upgrade_command(node: ObservedNode | None, image: Image, *, canary: bo
     """
     if node is None or not can_upgrade_by_command(node, image):
         return None
-    backup = _iter_canary_backup_commands(image) if canary else ()
-    return EngineService.from_vendor_defaults(image.engine).build_script((*backup, *iter_install_commands(node, image)))
+    service = EngineService.from_node(node)
+    check = service.iter_engine_check(is_assumed=node.service is None)
+    backup = _iter_canary_backup_commands(service, image) if canary else ()
+    return service.build_script((*check, *backup, *iter_install_commands(node, image)))
 
 
 def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[str, str]:
@@ -35,8 +38,10 @@ def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[
 
     Only valid for a node that `build_upgrade_command` supports.
     """
-    download = build_script(_iter_download_commands(node, image), sudo=True)
-    return download, command("sudo systemctl stop {}", str(image.engine))
+    service = EngineService.from_node(node)
+    check = service.iter_engine_check(is_assumed=node.service is None)
+    download = build_script((*check, *_iter_download_commands(node, image)), sudo=True)
+    return download, command("sudo systemctl stop {}", service.unit.removesuffix(".service"))
 
 
 def describe_full_restart_upgrade(node: ObservedNode | None, image: Image, starts_first: Sequence[str] = ()) -> str:
@@ -70,6 +75,8 @@ def describe_full_restart_upgrade(node: ObservedNode | None, image: Image, start
 def can_upgrade_by_command(node: ObservedNode, image: Image) -> bool:
     """Return whether the node can be upgraded using only the vendor's package and official plugins."""
     if not is_vendor_packaged(node) or node.engine is not image.engine or _has_third_party_plugins(node):
+        return False
+    if node.neighbors:  # the commands stop and start a single unit
         return False
     return get_vendor_package_name(node, node.version) == get_vendor_package_name(
         node, image.version
@@ -140,6 +147,12 @@ def _describe_nonstandard_upgrade(node: ObservedNode, image: Image) -> str:
         )
     if node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine:
         return ""
+    if node.neighbors:
+        return (
+            f"stop this node and {format_names([*map(quote_name, node.neighbors)])}, which all run from "
+            f"{quote_name(node.home)}. Only then install {image.reference} and its plugins, once for this host. Start "
+            "each node with its own unit"
+        )
     if not is_vendor_packaged(node):
         return (
             f"upgrade the package that owns {quote_name(node.home)} to a release that contains {image.reference}, and "
@@ -228,12 +241,12 @@ def _list_added_plugins(node: ObservedNode) -> list[str]:
 
 
 def _plan_installation(node: ObservedNode, image: Image) -> PackageInstallation:
-    service = EngineService.from_vendor_defaults(image.engine)
+    service = EngineService.from_node(node)
     package = get_vendor_package_name(node, image.version)
     return PackageInstallation(service, node.installed_as, package, image, is_downgrade=image.version < node.version)
 
 
-def _iter_canary_backup_commands(image: Image) -> Iterator[str]:
+def _iter_canary_backup_commands(service: EngineService, image: Image) -> Iterator[str]:
     saved, files = get_canary_backup_files(image.engine, image.version)
     yield comment("Save the files that a rejection of the canary needs.")
     yield "set -o pipefail"
@@ -241,7 +254,7 @@ def _iter_canary_backup_commands(image: Image) -> Iterator[str]:
     yield f'files="{" ".join(files)}"'
     yield f"if test ! -e $saved/{files[-1]} -a ! -L $saved/{files[-1]}; then"
     yield "mkdir -p -m 700 $saved"
-    yield f"as_editor tar -c -C /etc/{image.engine} $files | tar -x -C $saved $files"
+    yield command("as_editor tar -c -C {} $files | tar -x -C $saved $files", service.config)
     yield "fi"
 
 

@@ -6,6 +6,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
+from shardlift.model.analysis_files import list_analysis_files
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.rebuilt_names import IndexNames
 from shardlift.model.restore import MissingDependency, SnapshotContents
@@ -55,9 +56,8 @@ def warn_about_analysis_files(indices: Iterable[str], current: ClusterObjects) -
     """Return the warning for indices whose analyzers read files, or an empty string."""
     files: dict[str, list[str]] = {}
     for index in indices:
-        for key, value in current.indices.get(index, IndexLinks()).settings.items():
-            if key.startswith("index.analysis.") and key.endswith("_path"):
-                files.setdefault(value, []).append(index)
+        for path in list_analysis_files(current.indices.get(index, IndexLinks()).settings):
+            files.setdefault(path, []).append(index)
     users = format_names(sorted({quote_name(index) for names in files.values() for index in names}))
     needed = f"each data node needs {format_names([*map(quote_name, sorted(files))])} in its configuration directory"
     return f"the analyzers of {users} read files that no snapshot contains: {needed}" if files else ""

@@ -9,18 +9,21 @@ from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.old_indices import OldIndices
+from shardlift.planning.discovery import parse_host
+from shardlift.planning.installations import group_by_package
 from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
-from shardlift.planning.rules.configuration_edits import report_configuration_edits
+from shardlift.planning.rules.configuration_edits import report_configuration_edits, report_untranslatable_files
 from shardlift.planning.rules.home_files import advise_replaced_jars
 from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.read_only_indices import warn_about_read_only_indices
 from shardlift.planning.rules.release_order import check_release_order
-from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, predicts_harm, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, has_rehearsal, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.dates import list_known_releases
 
+_SEPARATE_INSTALLATIONS = "stop all nodes together, with --downtime --by-hand; or give each node its own installation"
 # The finding constructor, reason and remedy for each rehearsal result.
 _REHEARSAL_FINDINGS: dict[str, tuple[Callable[..., Finding], str, str]] = {
     "fails": (
@@ -208,7 +211,10 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 @rule(
-    RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=has_host_reports, ignorable="an expired certificate"
+    RuleStage.PLAN | RuleStage.HOSTS,
+    kinds=UPGRADES,
+    verified_if=has_host_reports,
+    ignorable="an expired certificate, or nodes that only seem to share a package",
 )
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each host can get the target version and its plugins, and nothing on it interferes with the
@@ -219,6 +225,8 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     or Chef manages the engine; if the current version is no longer available for a rollback; if a certificate expires
     within 14 days; if the clock is off by more than a minute; if one of several package repositories is broken; or if
     another package manager is running.
+
+    Without host access, it blocks a rolling upgrade if several nodes with one address run from a deb or rpm package.
     """
     nodes = {node.name for node in rule_input.nodes_to_stop}
     yield from _check_separate_installations(rule_input)
@@ -249,14 +257,16 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
 
     This finds an incompatible mapping or index while all nodes are still running. The rule warns if the rehearsal is
     inconclusive, and if the start takes longer than the unit allows. Even without a rehearsal, one warning lists the
-    configuration edits that Shardlift will make. See `shardlift docs rehearsal`.
+    configuration edits that Shardlift will make, and a file that it cannot edit blocks. See `shardlift docs rehearsal`.
     """
+    yield from report_untranslatable_files(rule_input)
     yield from report_configuration_edits(rule_input)
     waiting = {node.name for node in rule_input.nodes_to_stop}
     nodes = defaultdict[Finding, list[str]](list)
     for name, host in rule_input.hosts.items():
-        # Without its plugins, the rehearsal cannot succeed. `hosts_ready` reports them.
-        if host.rehearsal is not None and name in waiting and not _list_missing_plugins(host, rule_input.image):
+        # Without its plugins or its translated files, the rehearsal cannot succeed. Other findings report them.
+        is_doomed = _list_missing_plugins(host, rule_input.image) or rule_input.image.version in host.config_problems
+        if host.rehearsal is not None and name in waiting and not is_doomed:
             for kind, evidence in _iter_rehearsal_results(host.rehearsal, host.installed.version):
                 nodes[_report_rehearsal_result(kind, evidence, host, rule_input.image.reference)].append(name)
     for finding, names in nodes.items():
@@ -299,8 +309,16 @@ def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:
                 format_names(names),
                 reason="these nodes share one installation, so they cannot be upgraded separately",
                 evidence=f"all run from {home} on {address}",
-                remedy="upgrade with --by-hand and restart them together; or give each node its own installation",
+                remedy=_SEPARATE_INSTALLATIONS,
             )
+    is_rolling_without_hosts = not (rule_input.hosts or rule_input.downtime or rule_input.defers_host_checks)
+    for members in group_by_package(rule_input.observation.nodes) if is_rolling_without_hosts else ():
+        yield predicts_harm(
+            format_names([member.name for member in members]),
+            reason="these nodes share one package, so its upgrade would replace the files of running nodes",
+            evidence=f"all run from {members[0].home} on {parse_host(members[0].address)}",
+            remedy=_SEPARATE_INSTALLATIONS,
+        )
 
 
 def _check_package_available(name: str, host: HostReport, rule_input: RuleInput, running: str) -> Iterator[Finding]:

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from shardlift.messages.formatting import format_names, pluralize
-from shardlift.messages.quoting import command
+from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
 from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.planning.advice.discovery import advise_setting
-from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
 from shardlift.releases.removed_settings import find_removed_setting
@@ -33,7 +33,8 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     Before a restart or a replacement, it also blocks for a masked unit or an expired transport certificate. It then
     warns about changed files that no rehearsal has tested, an unreachable host, and the host findings of `hosts_ready`.
 
-    The rule only warns if your script or a command in the unit could fix the cause before the start.
+    The rule only warns if your script or a command in the unit could fix the cause before the start. It names the
+    running units that stop together with the engine.
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data. Before an upgrade
     with a canary, that is a warning, because only a rejection empties the node.
@@ -46,6 +47,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     `shardlift docs hosts#installed-and-running-versions`.
     """
     stopping = {node.name for node in rule_input.nodes_to_stop}
+    awaited = "all nodes have" if rule_input.downtime else "the node has"
     for name, host in rule_input.hosts.items():
         if name not in stopping:
             continue
@@ -58,6 +60,13 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy="fix the cause and check again, because the task also needs that host",
             )
             continue
+        if host.dependent_units:
+            yield informs(
+                name,
+                reason="these units stop together with the engine",
+                evidence=format_names([*map(quote_name, host.dependent_units)]),
+                remedy=f"Shardlift starts them again when {awaited} rejoined",
+            )
         yield from check_installed_version(name, host, rule_input)
         yield from _check_keystore_password(name, host, rule_input)
         if rule_input.kind is TaskKind.UPGRADING:

@@ -6,7 +6,7 @@ from functools import partial
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
-from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness
+from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness, Severity
 from shardlift.model.finding import FindingTag, Prediction
 from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
@@ -228,3 +228,9 @@ def _check_node_settings(rule_input: RuleInput, readiness: Readiness) -> Iterato
             remedy=remedy,
             tag=FindingTag.NODE_WOULD_NOT_START,
         )
+
+
+def has_blocking_node_setting(rule_input: RuleInput) -> bool:
+    readiness = rule_input.observation.readiness
+    findings = _check_node_settings(rule_input, readiness) if readiness else ()
+    return any(finding.severity is Severity.BLOCK for finding in findings)

@@ -59,6 +59,8 @@ class RuleInput(RuleOptions):
     and also performs the host steps. For whether Shardlift edits the files, see `can_translate_config`.
     `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
     `discovery`: the settings for each node's next start, if they were read from its host.
+    `missing_files`: the files of analyzers that each examined host lacks.
+    `runs_script`: whether the operator's script runs while a node is stopped.
     `deprecation_logs`: the logs by node name, if they were read.
     `new_hosts`: the host to which each node moves.
     `reboots`: whether each host reboots while its node is stopped.
@@ -91,6 +93,8 @@ class RuleInput(RuleOptions):
     has_operator_installation: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     discovery: Mapping[str, DiscoveryConfig] = field(default_factory=dict)
+    missing_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    runs_script: bool = False
     deprecation_logs: Mapping[str, DeprecationLog] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)
     reboots: bool = False

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import uuid
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -13,6 +13,7 @@ from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
 from shardlift.errors import (
     BusyError,
+    DriverError,
     NotFoundError,
     RefusedError,
     ShardliftError,
@@ -29,6 +30,7 @@ from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.planning.allocation.limits import detect_zone_attribute
+from shardlift.planning.discovery import parse_ip
 from shardlift.planning.rejection import advise_held_canary
 from shardlift.service.clusters.credentials import replace_credentials
 from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
@@ -227,7 +229,12 @@ class Adoption:
         kinds = {member.name: member.installed_as for member in members}
         if access.ssh is not None:
             pids = {member.name: locations[member.name][1] for member in members}
-            engines = await self._discover_engine_installations(access.ssh, urls, pids)
+            try:
+                engines = await self._discover_engine_installations(access.ssh, urls, pids)
+            except DriverError:
+                if not access.ssh.machine:
+                    _require_published_addresses(urls, responding)
+                raise
             kinds = {node: engine.kind for node, engine in engines.items()}
             access = replace(
                 access,
@@ -466,6 +473,20 @@ def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | Non
         address, port = _parse_host_and_port(url)
         nodes.append(replace(node, id=node_id, cluster_id=existing.id, address=address, http_port=port, rest_url=url))
     return replace(cluster, id=existing.id, created_at=existing.created_at, nodes=tuple(nodes))
+
+
+def _require_published_addresses(urls: Mapping[str, str], responding: Container[str]) -> None:
+    """Raise UsageError for a node on another machine that publishes a loopback address. SSH would go to this one."""
+    for name, url in urls.items():
+        host, _ = _parse_host_and_port(url)
+        if name not in responding and (address := parse_ip(host)) and address.is_loopback:
+            raise UsageError(
+                f"Shardlift cannot find the host of {quote_name(name)}: the node publishes the loopback address {host}",
+                field="ssh",
+                value=name,
+                remedy="run Shardlift on that host, with --here instead of --ssh; or set http.host to an address that "
+                "Shardlift can reach, and restart the node",
+            )
 
 
 def _parse_host_and_port(url: str) -> tuple[str, int]:

@@ -14,10 +14,12 @@ from shardlift.admission.checks.reports import CheckReport, HopReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.errors import RefusedError, UsageError
+from shardlift.hosts.services import find_services
 from shardlift.model import Cluster, Finding, Image, PlannedHop, Severity, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Intent, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction, build_runbook
+from shardlift.planning.installations import add_installations
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.service.tasks.first_rebuild import FirstRebuildChecker, is_old_index_block
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
@@ -153,4 +155,8 @@ class UpgradeChecker:
                 value=str(plan.strategy),
                 remedy="choose the strategy in_place or drain",
             )
-        return await run_in_thread_if_large(rule_input.observation, build_runbook, rule_input, plan)
+        services = await find_services(admission.backend.get_cluster_driver(cluster), cluster.nodes)
+        observation = replace(rule_input.observation, nodes=add_installations(rule_input.observation.nodes, services))
+        return await run_in_thread_if_large(
+            observation, build_runbook, replace(rule_input, observation=observation), plan
+        )
