@@ -28,7 +28,12 @@ def parse_explanation(copy: ShardCopy, body: Json) -> Explanation:
     if can_move is None:
         can_move, decision = _explain_missing_decision(body)
         decisions += (decision,)
-    return Explanation(copy.index, copy.shard, copy.primary, can_move, decisions)
+    return Explanation(copy.index, copy.shard, copy.primary, can_move, decisions, _parse_failure(body))
+
+
+def _parse_failure(body: Json) -> str:
+    unassigned = body.get("unassigned_info", {})
+    return str(unassigned.get("details", "")) if unassigned.get("reason") == "ALLOCATION_FAILED" else ""
 
 
 def _explain_missing_decision(body: Json) -> tuple[str, Decision]:

@@ -7,6 +7,7 @@ from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.claims import ClusterClaim
+from shardlift.execution.dependent_units import DependentUnits
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.requested_snapshots import RequestedSnapshots
 from shardlift.execution.task_snapshots import TaskSnapshots
@@ -145,6 +146,10 @@ class ClusterContext:
     snapshots: RequestedSnapshots
     repeat_check: Callable[[Task], Awaitable[tuple[Finding, ...]]]
 
+    @property
+    def dependent_units(self) -> DependentUnits:
+        return DependentUnits(self.cluster, self.hosts, self.engine, self.journal)
+
 
 async def _skip_rate_adjustment(_moving: bool) -> None:
     return None
@@ -187,6 +192,7 @@ class StepContext:
     hosts: Hosts
     undo_log: UndoLog
     load_balancer: ClusterLoadBalancer
+    dependent_units: DependentUnits
     get_evidence: Callable[[SubStep], Mapping[str, object]]
     report: Callable[[Mapping[str, object]], Awaitable[None]]
     count_recoveries: Callable[[str | None], Awaitable[None]]

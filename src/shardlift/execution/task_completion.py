@@ -225,10 +225,20 @@ class TaskFinisher:
         )
         if removed := await context.journal.list_archived_settings(self._task.id):
             notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
+        notes += await self._start_dependent_units()
         try:
             return *notes, *await self._run.retry(context.load_balancer.restore_all_nodes)
         except EngineError as error:
             return *notes, f"nodes are not back in the load balancer yet ({error.message}); {retry}"
+
+    async def _start_dependent_units(self) -> tuple[str, ...]:
+        """Start the units that have stopped with a node, and name those that stay stopped."""
+        units = self._context.dependent_units
+        try:
+            waiting = await units.start_all()
+        except EngineError:
+            waiting = await units.describe_waiting()
+        return *waiting, *await units.list_abandoned(self._task.id)
 
     async def _name_missing_voters(self) -> tuple[str, ...]:
         """Name the nodes that must return, if a voting exclusion has left the others without a majority."""

@@ -228,6 +228,7 @@ class TaskRun:
             hosts=context.hosts,
             undo_log=self.undo_log,
             load_balancer=context.load_balancer,
+            dependent_units=context.dependent_units,
             get_evidence=lambda earlier: self.rows[plan.name, earlier].evidence,
             report=report_progress,
             count_recoveries=self.record_recoveries,

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from shardlift.model.sub_step import STOPPING, SubStep
+from shardlift.model.sub_step import SERVING, STOPPING, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
 
 
@@ -43,6 +43,8 @@ def is_in_downtime(task: Task | None) -> bool:
     is considered stopped from the beginning, because the failed upgrade has already stopped all nodes.
     """
     if task is None or task.status is not TaskStatus.RUNNING or not task.plan.downtime:
+        return False
+    if any(row.status is StepStatus.RUNNING and SERVING in row.progress for row in task.steps):
         return False
     return (task.plan.automatic or find_downtime_start(task) is not None) and find_downtime_end(task) is None
 

@@ -5,6 +5,8 @@ from typing import Self
 
 STOPPING = "stopping"
 """The progress key that sub-step 6 sets when Shardlift starts to stop the node."""
+SERVING = "serving"
+"""The progress key that sub-step 11 sets if a restarted cluster serves clients, except for some primaries."""
 
 
 class SubStep(IntEnum):

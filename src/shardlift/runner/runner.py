@@ -16,6 +16,7 @@ from shardlift.errors import BusyError, DriverError, EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.context import ClusterContext, NewExecutorNeededError, StepFailedError
+from shardlift.execution.dependent_units import DependentUnits
 from shardlift.execution.executor import Executor, StepEvent
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.procedures import create_procedure
@@ -61,7 +62,7 @@ _CLEANUP_RETRY_S = 5.0
 class _CleanupPendingError(ShardliftError):
     """Raised when the cleanup after a cluster's tasks cannot be completed yet.
 
-    Either a node is still out of the load balancer, or a spare node cannot be removed yet.
+    A node is still out of the load balancer, its dependent units are stopped, or a spare node cannot be removed yet.
     """
 
     code = "left_out"
@@ -198,7 +199,7 @@ class Runner:
             if self._cleanup_errors.get(cluster_id) != error.message:
                 self._cleanup_errors[cluster_id] = error.message
                 _log.warning(
-                    "a node is still out of the load balancer, or a spare node remains",
+                    "the cleanup after a task has to wait",
                     cluster=cluster_id,
                     error=error.message,
                 )
@@ -296,6 +297,7 @@ class Runner:
             leftovers = (
                 *leftovers,
                 *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes(),
+                *await DependentUnits(cluster, self.backend.get_cluster_driver(cluster), engine, journal).start_all(),
             )
             errors = await delete_obsolete_rollback_data(
                 RollbackJournal.from_journal(journal), self.backend.get_cluster_driver(cluster), cluster

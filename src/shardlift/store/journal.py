@@ -415,7 +415,11 @@ class Journal:
 
     async def list_archived_settings(self, task_id: str) -> tuple[str, ...]:
         """Return the descriptions of the archived settings that the task removed."""
-        of_task = (setting_change.c.task_id == task_id, setting_change.c.kind == _ARCHIVED)
+        return await self.list_change_notes(task_id, _ARCHIVED)
+
+    async def list_change_notes(self, task_id: str, kind: str) -> tuple[str, ...]:
+        """Return the distinct notes of a task's undo log entries of this kind."""
+        of_task = setting_change.c.task_id == task_id, setting_change.c.kind == kind, setting_change.c.note != ""
         return tuple(sorted(set(await fetch_column(self._database, select(setting_change.c.note).where(*of_task)))))
 
     async def list_unrestored_changes(self) -> tuple[SettingChange, ...]:

@@ -10,20 +10,20 @@ from shardlift.execution.downtime.start_order import StartOrder
 from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S
 from shardlift.execution.nodes.missing_member import (
-    advise_discovery_fix,
     detect_lost_data,
-    diagnose_missing_node,
     report_unresponsive_members,
-    require_no_cluster_uuid_mismatch,
 )
-from shardlift.execution.nodes.process_exit import make_engine_exit_error
+from shardlift.execution.nodes.node_watch import NodeWatch
 from shardlift.execution.nodes.security_wait import wait_for_security_plugin
 from shardlift.execution.nodes.versions import start_planned_version
+from shardlift.execution.shards.missing_copies import UnassignedShardExplainer, advise_retry
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
-from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.formatting import pluralize
 from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
 from shardlift.model.observation import Members
+from shardlift.model.sub_step import SERVING
 from shardlift.model.task import UNVERIFIED
+from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _LONG_POLL_S = 2.0
 _ROLLBACK_GRACE_S = 30.0
@@ -71,6 +71,7 @@ class ClusterRejoinSteps:
         status = await _wait_for_primaries(ctx, emptied)
         if member is not None:
             await wait_for_security_plugin(ctx, member, emptied)
+            await ctx.dependent_units.start_on_rejoined_node(ctx.node)
         hook_response = await restore_client_traffic(ctx) if member else None
         unrepaired = await self._repair(ctx) if self._repair and ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
@@ -99,7 +100,9 @@ class ClusterRejoinSteps:
         missing = self._downtime.nodes
         members = Members()
         complete_s = math.inf
-        await ctx.report({"waiting_for": "all nodes to form the cluster"})
+        waiting = {"waiting_for": "all nodes to form the cluster"}
+        await ctx.report(waiting)
+        watch = NodeWatch(ctx, waiting)
         timeout_s = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S
         async for left_s in ctx.poll_until_timeout(timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
             is_last = left_s <= _GATEWAY_DELAY_S
@@ -122,25 +125,10 @@ class ClusterRejoinSteps:
                     return members.details.get(ctx.node.name)
                 await report_unresponsive_members(ctx, [ctx.node.name], {})
                 missing = (ctx.node,)
-            await require_no_cluster_uuid_mismatch(ctx.engine, missing)
-            for node in () if ctx.policy.is_operator_managed else missing:
-                if await ctx.hosts.find_process(node) is None:
-                    message = f"the engine process on {node.name} exited before it joined the cluster"
-                    raise await make_engine_exit_error(
-                        ctx, node, message, remedy="fix the cause shown in the log, then try again"
-                    )
+            await watch.check(missing, must_run=not ctx.policy.is_operator_managed)
             if is_last:
                 break
-        reason = (
-            await diagnose_missing_node(ctx.engine, missing[0], ctx.cluster.nodes, members)
-            if members
-            else "the cluster has no master"
-        )
-        raise StepFailedError(
-            f"{format_names([node.name for node in missing])} did not join the cluster within "
-            f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {reason}' if reason else ''}",
-            remedy=await advise_discovery_fix(ctx.hosts, missing[0], members) or "check the node logs, then try again",
-        )
+        raise await watch.make_timeout_error(missing, members)
 
 
 async def _wait_for_state_recovery(ctx: StepContext) -> None:
@@ -165,31 +153,43 @@ async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) 
 
     Only a new low in the copies that have yet to start is progress, so that new indices and outages do not count.
     """
+    explainer = UnassignedShardExplainer(ctx)
     reason = "the cluster did not respond"
+    cause = ""
     fewest_steps = math.inf
     moved_s = ctx.clock.elapsed_s()
-    observed_s = -math.inf
+    observed_s = explain_at_s = -math.inf
     async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
         if observed_s - moved_s >= ctx.settings.rejoin_timeout_s:
             break
         observed_s = ctx.clock.elapsed_s()
         try:
             health = await ctx.engine.fetch_health(wait_status=Health.YELLOW, timeout_s=_LONG_POLL_S)
+            if health.status is not Health.RED:
+                return health.status
+            if (
+                not (health.initializing or health.in_flight_fetch)
+                and (start_s := ctx.clock.elapsed_s()) >= explain_at_s
+            ):
+                cause = await explainer.retry_and_explain_primaries()
+                explain_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
         except EngineError as error:
             reason = error.message
             continue
-        if health.status is not Health.RED:
-            return health.status
-        active = pluralize(health.active_shards, "shard copy is", "shard copies are")
-        current = f"{active} started, {pluralize(health.unassigned, 'is', 'are')} unassigned"
         if (steps := 2 * health.unassigned + health.initializing) < fewest_steps:  # a copy is assigned, then started
             fewest_steps, moved_s = steps, ctx.clock.elapsed_s()
+        active = pluralize(health.active_shards, "shard copy is", "shard copies are")
+        current = cause or f"{active} started, {pluralize(health.unassigned, 'is', 'are')} unassigned"
         if current != reason:
             reason = current
-            wait_progress = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
-            await ctx.report({**progress, **wait_progress})
+            waiting_for = (
+                f"all primaries to start: {reason}{f'; remedy: {explainer.remedy}' if explainer.remedy else ''}"
+            )
+            # The other indices answer, unless the nodes are still out of their load balancer.
+            serving = {SERVING: True} if cause and ctx.load_balancer.hook is None else {}
+            await ctx.report({**progress, **serving, "waiting_for": waiting_for, "shards_left": health.unassigned})
     raise StepFailedError(
         f"some primaries have not started, and there has been no progress for {ctx.settings.rejoin_timeout_s:.0f} s: "
         f"{reason}",
-        remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
+        remedy=advise_retry(explainer.remedy),
     )

@@ -17,11 +17,13 @@ from shardlift.execution.downtime.repositories import record_repositories_used_b
 from shardlift.execution.downtime.safe_backups import secure_repositories
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
+from shardlift.execution.index_files import find_missing_files
 from shardlift.execution.nodes.versions import verify_rollback_data
 from shardlift.execution.steps.traffic_removal import drain_client_traffic
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.planning.rules.index_files import describe_missing_file, group_indices_by_file
 
 WAS_RUNNING = "ran"
 """Evidence key of sub-step 1: whether the node was running before the rollback."""
@@ -93,6 +95,19 @@ async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection
         )
 
 
+async def _describe_missing_files(ctx: StepContext) -> str:
+    """Return a note about the analyzers' files that the hosts lack now, and that the rollback may not restore."""
+    try:
+        users = group_indices_by_file(await ctx.engine.observe()) if ctx.hosts.inspects else {}
+    except EngineError:
+        return ""
+    missing = await find_missing_files(ctx.hosts, ctx.cluster.nodes, users)
+    problems = [
+        f"{name} lacks a file: {describe_missing_file(path, users[path])}" for name in missing for path in missing[name]
+    ]
+    return f" Note: {format_names(problems)}." if problems else ""
+
+
 class RollbackSteps:
     """The sub-steps of a rollback. Each may run twice."""
 
@@ -128,8 +143,10 @@ class RollbackSteps:
             if not self._downtime.task.plan.automatic:
                 await record_repositories_used_by_new_version(ctx, self._downtime.journal, self._upgrade_id)
         await verify_rollback_data(ctx.rollback_driver, ctx.node, self._upgrade_id, ctx.image.version)
+        is_first = ctx.node.name == self._downtime.task.total[0] and not self._downtime.task.plan.automatic
+        note = await _describe_missing_files(ctx) if is_first else ""
         return StepResult(
-            f"The rollback data for {ctx.image.reference} is complete and unchanged.",
+            f"The rollback data for {ctx.image.reference} is complete and unchanged.{note}",
             {WAS_RUNNING: await ctx.hosts.find_process(ctx.node) is not None},
         )
 

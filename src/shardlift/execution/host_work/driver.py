@@ -5,6 +5,7 @@ from dataclasses import replace
 from shardlift.execution.context import BOOT_POLL_INTERVAL_S, StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work.recovery_note import build_recovery_note
 from shardlift.execution.nodes.missing_plugins import find_missing_plugins
+from shardlift.execution.nodes.node_watch import FIX_LOGGED_ERROR, NodeWatch
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.spare_nodes import take_over_spare_node_data
 from shardlift.execution.nodes.versions import start_planned_version
@@ -44,6 +45,7 @@ class DriverOperations:
 
     async def stop(self, ctx: StepContext) -> StepResult:
         await confirm_data_paths(ctx)
+        await ctx.dependent_units.record(ctx.task_id, ctx.node, needs_all_nodes=ctx.policy.downtime)
         await _write_recovery_note(ctx)
         if not ctx.is_restart and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
@@ -144,7 +146,9 @@ class DriverOperations:
     async def start(self, ctx: StepContext) -> StepResult:
         start_s = ctx.clock.elapsed_s()
         process = await start_planned_version(ctx, ctx.node)
-        await ctx.report({"waiting_for": "the engine to respond over HTTP", "pid": process.pid})
+        waiting = {"waiting_for": "the engine to respond over HTTP", "pid": process.pid}
+        await ctx.report(waiting)
+        watch = NodeWatch(ctx, waiting)
         next_check_s = 0.0
         async for left_s in ctx.poll_until_timeout(ctx.settings.boot_timeout_s, pause_last_s=BOOT_POLL_INTERVAL_S):
             if await ctx.engine.is_reachable(ctx.node.name):
@@ -164,15 +168,19 @@ class DriverOperations:
                 message = "the engine process exited before it responded"
                 remedy = "fix the cause shown in the log, then try again: Shardlift repeats only this sub-step"
                 raise await make_engine_exit_error(ctx, ctx.node, message, remedy=remedy, pid=process.pid)
+            await watch.read_log([ctx.node])
         if (current := await ctx.hosts.find_process(ctx.node)) is None or current.pid != process.pid:
             message = "the engine process exited before it responded, and its service manager restarted it"
             raise await make_engine_exit_error(
                 ctx, ctx.node, message, remedy="fix the cause, then try again", pid=process.pid
             )
+        cause = watch.problem and f": {watch.problem}"
         raise StepFailedError(
-            f"the engine did not respond within {ctx.settings.boot_timeout_s:.0f} s",
+            f"the engine did not respond within {ctx.settings.boot_timeout_s:.0f} s{cause}",
             evidence={"pid": process.pid, "log": list(await ctx.hosts.read_log_tail(ctx.node))},
-            remedy="check the log; if the machine is just slow, increase SHARDLIFT_BOOT_TIMEOUT_S, then try again",
+            remedy=FIX_LOGGED_ERROR
+            if watch.problem
+            else "check the log; if the machine is just slow, increase SHARDLIFT_BOOT_TIMEOUT_S, then try again",
         )
 
     async def finish(self, ctx: StepContext) -> None:

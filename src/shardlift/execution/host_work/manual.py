@@ -27,6 +27,7 @@ from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_n
 from shardlift.execution.nodes.missing_member import diagnose_cluster_uuid_mismatch, diagnose_missing_node
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input, find_stop_blocker
 from shardlift.execution.shards.late_copies import relocate_new_shards
+from shardlift.hosts.services import find_services
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import get_commands, read_remedy
 from shardlift.model import (
@@ -48,6 +49,7 @@ from shardlift.planning.advice.manual_upgrade import (
     describe_manual_restart,
     describe_manual_upgrade,
 )
+from shardlift.planning.installations import add_installations
 from shardlift.planning.rules.reallocation import copies_can_return
 from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
@@ -61,6 +63,7 @@ class ManualOperations(ExternalOperations):
     async def stop(self, ctx: StepContext) -> StepResult:
         instructions = ""
         monitor = _StopMonitor(ctx)
+        services = await find_services(ctx.hosts, [ctx.node])
         async for _ in ctx.poll_until_timeout(math.inf):
             await _raise_if_aborted_or_paused(ctx)
             async with _handle_duplicate_node_names(ctx, _raise_if_aborted_or_paused):
@@ -73,7 +76,8 @@ class ManualOperations(ExternalOperations):
                 if members is None:
                     continue
                 if not instructions or not ctx.plan.fresh_data:  # a stopping node no longer reports its data paths
-                    instructions = await _build_instruction(ctx, members.details.get(ctx.node.name))
+                    located = Members(add_installations(members.responding, services))
+                    instructions = await _build_instruction(ctx, located.details.get(ctx.node.name))
                 if await monitor.can_stop():
                     then = "Shardlift continues when the node has rejoined"
                     await _prompt_operator(

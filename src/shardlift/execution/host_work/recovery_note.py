@@ -4,6 +4,7 @@ import socket
 from collections.abc import Iterable, Iterator
 
 from shardlift.execution.context import StepContext
+from shardlift.execution.dependent_units import UNITS, StoppedUnits
 from shardlift.execution.undo_log import JOBS, LIMIT, TOKEN, VALUE
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.planning.advice.discovery import describe_start_order
@@ -35,6 +36,10 @@ async def build_recovery_note(ctx: StepContext) -> tuple[str, ...]:
         if change.kind == TRAFFIC:
             pools = f" ({change.before})" if change.before else ""
             lines.append(f"Then add {quote_name(change.ours)} to the load balancer{pools} again.")
+        elif change.kind == UNITS and change.ours == ctx.node.name:
+            units = StoppedUnits.from_change(change)
+            lines.append(f"The stop has also stopped these units on {units.address}. Start them after the engine:")
+            lines += (f"   {command('systemctl start {}', name)}" for name in units.names)
     return tuple(lines)
 
 

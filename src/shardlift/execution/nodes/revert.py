@@ -1,8 +1,7 @@
 """Automatic revert of a node that fails after its engine was replaced.
 
-Once a newer engine has opened the node's data, older versions refuse to use it. Shardlift cannot tell whether that has
-happened, so it tries to start the old version. If that fails, the new version is reinstalled and the node needs manual
-repair.
+Once a newer engine has opened the node's data, older versions refuse to use it. A driver that can tell refuses the
+revert then. If the old version fails to start, the new version is reinstalled and the node needs manual repair.
 """
 
 from contextlib import suppress
@@ -12,6 +11,7 @@ import structlog
 
 from shardlift.errors import DriverError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext
+from shardlift.execution.nodes.node_watch import NodeWatch
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.guards import StopGuard
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, RevertDriver
@@ -106,9 +106,11 @@ async def _restart_node(ctx: StepContext) -> NodeRevertResult:
         raise
     except DriverError as error:
         return NodeRevertResult(has_rejoined=False, note=f"{name} failed to restart: {error.message}")
-    if await _wait_for_join(ctx):
+    watch = NodeWatch(ctx)
+    if await _wait_for_join(ctx, watch):
         return NodeRevertResult(has_rejoined=True, note=f"{name} is running again; a retry starts over with this node")
-    return NodeRevertResult(has_rejoined=False, note=f"{name} started, but did not join the cluster")
+    cause = watch.problem and f" ({watch.problem})"
+    return NodeRevertResult(has_rejoined=False, note=f"{name} started, but did not join the cluster{cause}")
 
 
 async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
@@ -170,7 +172,7 @@ async def _start_old_version(ctx: StepContext) -> None:
     ctx.check_lease()
     try:
         await ctx.driver.start(ctx.node)
-        await _wait_for_join(ctx)
+        await _wait_for_join(ctx, NodeWatch(ctx))
     except HostUnreachableError:
         raise
     except DriverError as error:  # reinstalling may still help
@@ -188,10 +190,11 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
     ctx.check_lease()
     try:
         old = await driver.revert(ctx.node, task_id=ctx.task_id)
-        if await _wait_for_join(ctx):
+        watch = NodeWatch(ctx)
+        if await _wait_for_join(ctx, watch):
             return NodeRevertResult(has_rejoined=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
         has_exited = await ctx.hosts.find_process(ctx.node) is None
-        cause = (await ctx.hosts.explain_exit(ctx.node) if has_exited else "") or "it did not join"
+        cause = (await ctx.hosts.explain_exit(ctx.node) if has_exited else watch.problem) or "it did not join"
     except HostUnreachableError:
         raise
     except DriverError as error:
@@ -209,11 +212,12 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
     return NodeRevertResult(has_rejoined=False, note=note)
 
 
-async def _wait_for_join(ctx: StepContext) -> bool:
+async def _wait_for_join(ctx: StepContext, watch: NodeWatch) -> bool:
     """Wait for the node to join the cluster. Returns False if its process exits or the boot timeout expires."""
     async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
         if ctx.node.name in await ctx.engine.fetch_members():
             return True
         if await ctx.hosts.find_process(ctx.node) is None:
             return False
+        await watch.read_log([ctx.node])
     return False

@@ -4,11 +4,14 @@ import math
 from contextlib import suppress
 
 from shardlift.engine.explanations import extract_blocking_setting
+from shardlift.engine_logs.failure_cause import remove_stack_frames
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.messages.formatting import format_names, pluralize
-from shardlift.messages.quoting import request
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise
 from shardlift.model import Decision, Explanation, Observation, ShardCopy
+from shardlift.model.analysis_files import list_analysis_files
 from shardlift.planning.rules.reallocation import suggest_reallocation_remedy
 from shardlift.planning.rules.unassigned import is_waiting_for_node
 from shardlift.planning.safety import format_shard_names
@@ -30,6 +33,12 @@ class UnassignedShardExplainer:
         self._retry_at_s = -math.inf
         self.remedy: str | None = None
         self.is_throttled = False
+
+    async def retry_and_explain_primaries(self) -> str:
+        """Do the same as `retry_and_explain_allocation` for the unassigned primaries, if there are any."""
+        observation = await self._ctx.engine.observe()
+        copies = tuple(copy for copy in observation.shards if copy.primary and copy.node is None)
+        return await self.retry_and_explain_allocation(observation, copies) if copies else ""
 
     async def retry_and_explain_allocation(self, observation: Observation, copies: tuple[ShardCopy, ...]) -> str:
         """Retry failed allocations, and return the engine's explanation for one of the unassigned copies."""
@@ -56,6 +65,10 @@ class UnassignedShardExplainer:
             self.remedy, self.is_throttled = None, explanation.can_move == "throttled"
             return f" (not yet; the engine's decision is {explanation.can_move})"
         objection = _find_blocking_decision(explanation, self._ctx.node.name)
+        if explanation.failure and (objection is None or objection.decider == "max_retry"):
+            self.remedy = _advise_failed_allocation(observation, explanation.index)
+            failure = remove_stack_frames(explanation.failure)
+            return f"; for {explanation.index}[{explanation.shard}], the engine reports: {failure}"
         if objection is None:
             return f" (the engine's decision is {explanation.can_move})"
         setting = extract_blocking_setting(objection)
@@ -72,6 +85,21 @@ class UnassignedShardExplainer:
         )
         self.remedy = remedy or self.remedy
         return reason
+
+
+def advise_retry(remedy: str | None) -> str:
+    return advise("{}, then try again", remedy or "find the cause with GET _cluster/allocation/explain and fix it")
+
+
+def _advise_failed_allocation(observation: Observation, name: str) -> str:
+    """Return the remedy. It names the analyzers' files, because the engines' errors may not."""
+    paths = [
+        path for index in observation.indices if index.name == name for path in list_analysis_files(index.settings)
+    ]
+    if not paths:
+        return "fix that error on the shard's node"
+    files = format_names([*map(quote_name, paths)])
+    return f"fix that error, and check that each data node can read {files} in its configuration directory"
 
 
 def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | None:

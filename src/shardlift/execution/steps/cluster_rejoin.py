@@ -14,15 +14,12 @@ from shardlift.execution.nodes.absent_nodes import describe_absence, list_refuse
 from shardlift.execution.nodes.approval_wait import wait_for_approval
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import (
-    advise_discovery_fix,
     detect_lost_data,
-    diagnose_missing_node,
     report_unresponsive_members,
-    require_no_cluster_uuid_mismatch,
 )
-from shardlift.execution.nodes.process_exit import make_engine_exit_error
+from shardlift.execution.nodes.node_watch import NodeWatch
 from shardlift.execution.nodes.security_wait import wait_for_security_plugin
-from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
+from shardlift.execution.shards.missing_copies import UnassignedShardExplainer, advise_retry
 from shardlift.execution.shards.recovery_progress import RecoveryProgress
 from shardlift.execution.shards.shrinks import carry_over_pins
 from shardlift.execution.undo_log import VOTING
@@ -115,7 +112,9 @@ async def _join_as_canary(ctx: StepContext, notes: list[str]) -> tuple[ObservedN
 async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> ObservedNode:
     """Wait until the node is in the cluster as a new process, and responds. Raises StepFailedError."""
     old = ctx.get_evidence(SubStep.SAFETY_CHECK).get("ephemeral_id")
-    await ctx.report({**progress, "waiting_for": "the node to join the cluster"})
+    waiting = {**progress, "waiting_for": "the node to join the cluster"}
+    await ctx.report(waiting)
+    watch = NodeWatch(ctx, waiting)
     members = Members()
     async for left_s in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
         try:
@@ -135,22 +134,13 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
             )
         if await wait_for_new_member(ctx, members):
             continue
-        await require_no_cluster_uuid_mismatch(ctx.engine, [ctx.node])
         # An approved canary has already joined once, so a service manager gets time to start it again.
-        if (APPROVED_AT not in progress or not left_s) and await ctx.hosts.find_process(ctx.node) is None:
-            message = "the engine process exited before it joined the cluster"
-            remedy = "fix the cause shown in the log, start the node, then try again"
-            raise await make_engine_exit_error(ctx, ctx.node, message, remedy=remedy)
+        await watch.check([ctx.node], must_run=APPROVED_AT not in progress or not left_s)
     else:
-        reason = await diagnose_missing_node(ctx.engine, ctx.node, ctx.cluster.nodes, members)
-        raise StepFailedError(
-            f"the node did not join within {ctx.settings.rejoin_timeout_s:.0f} s{f': {reason}' if reason else ''}",
-            evidence={"log": list(await ctx.hosts.read_log_tail(ctx.node))},
-            remedy=await advise_discovery_fix(ctx.hosts, ctx.node, members)
-            or "check the logs of the node and the elected master, then try again",
-        )
+        raise await watch.make_timeout_error([ctx.node], members)
     ctx.record_join()
     await require_node_matches_plan(ctx, member)
+    await ctx.dependent_units.start_on_rejoined_node(ctx.node)
     return member
 
 
@@ -256,7 +246,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
     raise StepFailedError(
         f"the cluster did not stabilize within {ctx.settings.rejoin_timeout_s:.0f} s: {reason}",
         evidence={"why": reason},
-        remedy=advise("{}, then try again", remedy or "find the cause with GET _cluster/allocation/explain and fix it"),
+        remedy=advise_retry(remedy),
     )
 
 

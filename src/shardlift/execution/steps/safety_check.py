@@ -1,6 +1,7 @@
 """Sub-step 1: evaluate the safety rules again, right before the node stops."""
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.index_files import add_missing_files
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
@@ -85,7 +86,7 @@ async def _poll_safety_checks(
         start_s = ctx.clock.elapsed_s()
         if left_s and start_s < next_check_s:
             continue
-        inputs = await fetch_stop_rule_input(ctx)
+        inputs = await add_missing_files(ctx.hosts, await fetch_stop_rule_input(ctx), ctx.policy)
         state = inputs.observation
         findings = check_node(inputs)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
