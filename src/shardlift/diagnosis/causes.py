@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from shardlift.diagnosis.compatibility import (
@@ -49,6 +49,7 @@ class CauseKind(StrEnum):
     FOREIGN_FILE = "foreign_file"
     UNTRIED_VERSION = "untried_version"
     BROKEN_PACKAGE = "broken_package"
+    MIXED_VERSIONS = "mixed_versions"
     MASKED_UNIT = "masked_unit"
     UNIT = "unit"
     PERMISSIONS = "permissions"
@@ -206,6 +207,8 @@ def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
         return tuple(causes)
     if logged is None or kinds & {logged.kind, _EXPLAINED_BY.get(logged.kind)}:
         return tuple(causes)
+    if node.mixed_versions and logged.kind in {CauseKind.OUTDATED_PLUGIN, *_GUESSES}:  # any class can be the wrong one
+        return tuple(causes)
     if logged.kind in _GUESSES and kinds & _CERTAIN_FAILURES:
         return tuple(causes)
     if affects_every_version(node, logged) or not kinds & _VERSION_CAUSES:
@@ -244,6 +247,8 @@ def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
     if not node.log_cause or (has_corrected_permissions(node) and node.installed == node.written_by):
         return None
     cause = _match_log_patterns(strip_warnings(node.log_cause))
+    if cause.kind is CauseKind.OUTDATED_PLUGIN and node.is_config_known and not node.plugin_names:
+        cause = replace(cause, description="a library does not match the engine")
     is_replaced = node.is_untried and not affects_every_version(node, cause)
     return None if is_replaced or (cause.kind in _REPAIRED_BY_EDITS and has_untried_repair(node)) else cause
 
@@ -298,6 +303,14 @@ def _check_earlier_steps(node: NodeEvidence, installed: EngineRelease) -> Iterat
         yield StartProblem(CauseKind.UNFINISHED_RECOVERY, f"an earlier step has removed {format_names(lost)}")
 
 
+def _check_installation(node: NodeEvidence) -> Iterator[StartProblem]:
+    if node.mixed_versions and not node.is_package_broken:
+        versions = " and ".join(map(str, node.mixed_versions))
+        yield StartProblem(CauseKind.MIXED_VERSIONS, f"the engine's lib directory has the files of {versions}")
+    elif has_unfinished_installation(node):
+        yield StartProblem(CauseKind.BROKEN_PACKAGE, "the installation of the package did not finish")
+
+
 def _check_host(node: NodeEvidence) -> Iterator[StartProblem]:
     if node.is_untried and node.log_cause:
         yield StartProblem(CauseKind.UNTRIED_VERSION, "the engine was replaced after its last start")
@@ -307,8 +320,7 @@ def _check_host(node: NodeEvidence) -> Iterator[StartProblem]:
         yield StartProblem(
             CauseKind.PERMISSIONS, f"the engine's user cannot read {format_names(node.unreadable_files)}"
         )
-    if has_unfinished_installation(node):
-        yield StartProblem(CauseKind.BROKEN_PACKAGE, "the installation of the package did not finish")
+    yield from _check_installation(node)
     if node.lacks_data_role and any(path.has_shards for path in node.data_paths):
         yield StartProblem(CauseKind.MISSING_ROLE, _MISSING_ROLE)
     if node.is_masked:

@@ -36,10 +36,12 @@ _REPAIRABLE = _START_FAILURES | {
     CauseKind.NEWER_KEYSTORE,
     CauseKind.UNTRIED_VERSION,
     CauseKind.BROKEN_PACKAGE,
+    CauseKind.MIXED_VERSIONS,
     CauseKind.MASKED_UNIT,
     CauseKind.MISSING_ROLE,
     CauseKind.UNFINISHED_RECOVERY,
 }
+_FIX_JOIN = "Fix the logged error, which can be on this node or on the others. Then restart the node that you changed."
 _WAITING = {
     ServiceState.STARTING: "It is still starting. Run the diagnosis again in a minute.",
     ServiceState.STOPPING: "It is being stopped or paused. Run the diagnosis again afterwards.",
@@ -99,6 +101,8 @@ def protect_shared_installations(
 
 def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_adopted: bool) -> RecoveryDecision:
     """Choose the recovery strategy for a node. The members of an adopted cluster are known, and not just inferred."""
+    if node.join_problem and not any(other.needs_recovery for other in members):  # or else they may be its cause
+        return RecoveryDecision(WayOut.REPAIR, _FIX_JOIN, node.written_by)
     if node.state is ServiceState.RUNNING and not node.is_refused:
         return RecoveryDecision(WayOut.NONE)
     if node.state in _WAITING:

@@ -129,6 +129,8 @@ class NodeEvidence:
     `is_refused`: whether the node is running, but its cluster does not accept its version.
     `unreadable_files`: the files in the configuration directory that the engine's user cannot read.
     `settings`: the settings from the settings file, command line and environment. They can contain passwords.
+    `mixed_versions`: the versions in the engine's lib directory, if there are several.
+    `join_problem`: the error that a running node keeps logging while it is outside its cluster.
     `is_config_known`: whether the version, the settings and the keystore could all be read.
     `settings_problem`: the error message if the settings file is invalid.
     `is_untried`: whether the installed release has not been started yet.
@@ -146,10 +148,12 @@ class NodeEvidence:
     log_cause: str = ""
     started_at_s: float | None = None
     is_refused: bool = False
+    join_problem: str = ""
     unreadable_files: tuple[str, ...] = ()
     plugin_names: frozenset[str] = frozenset()
     traces: RecoveryTraces = field(default_factory=RecoveryTraces)
     installed: EngineRelease | None = None
+    mixed_versions: tuple[Version, ...] = ()
     is_config_known: bool = False
     settings_problem: str = ""
     is_untried: bool = False

@@ -7,7 +7,7 @@ from shardlift.config.settings import Settings
 from shardlift.diagnosis.compose_nodes import examine_container, find_node_containers, read_container_log
 from shardlift.diagnosis.compose_steps import ComposeRunbook
 from shardlift.diagnosis.evidence import NodeEvidence
-from shardlift.diagnosis.joins import add_join_refusals
+from shardlift.diagnosis.joins import add_join_problems
 from shardlift.diagnosis.report import Diagnosis, NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.systemd_nodes import UnitEvidence, examine_host, examine_unit, read_unit_log
 from shardlift.diagnosis.systemd_steps import UnitRunbook
@@ -56,7 +56,7 @@ class Examination:
 
         try:
             nodes = [node for host_nodes in await map_concurrently(units, examine) for node in host_nodes]
-            nodes = await add_join_refusals(
+            nodes = await add_join_problems(
                 nodes, lambda node: read_unit_log(agents.get_agent(node.host or units[0][0]), node.service)
             )
         finally:
@@ -76,7 +76,7 @@ class Examination:
             docker, containers = await find_node_containers(connection.host, project)
             services = Services(docker, connection.state_directory, self.settings.helper_image)
             examined = await map_concurrently(containers, lambda container: examine_container(services, container))
-            examined = await add_join_refusals(examined, lambda node: read_container_log(services, node.container))
+            examined = await add_join_problems(examined, lambda node: read_container_log(services, node.container))
             missing = {node.service for node in project.nodes.values()} - {node.service for node in examined}
             gaps = ("the service has no container; create it with `docker compose create`",)
             nodes = [*examined, *(NodeEvidence(project.host, service, gaps=gaps) for service in sorted(missing))]

@@ -43,7 +43,8 @@ def add_installation_evidence[Evidence: NodeEvidence](
     traces = parse_traces(response, engine)
     if node.is_package_broken:  # if a step was unpacking a release, the previous one's files can still exist
         versions = {version for version in versions if f"{engine}-{version}.installing" in traces.cached} or versions
-    if len(versions) != 1:
+    is_overlaid = len(versions) > 1 and node.kind == "archive"
+    if len(versions) != 1 and not is_overlaid:
         gaps.append(f"the engine's lib directory has {len(versions) or 'no'} versions")
     files = {row[0]: decode_content(row[-1]) for row in response.get_rows("config_file")}
     name = f"{engine}.yml"
@@ -66,7 +67,8 @@ def add_installation_evidence[Evidence: NodeEvidence](
             gaps.append(f"the engine's user cannot read {engine}.keystore")
     return replace(
         node,
-        installed=EngineRelease(engine, max(versions)) if len(versions) == 1 else None,
+        installed=EngineRelease(engine, max(versions)) if len(versions) == 1 or is_overlaid else None,
+        mixed_versions=tuple(sorted(versions)) if len(versions) > 1 else (),
         has_x_pack=bool(response.get_value("x_pack")),
         plugins=tuple(_parse_plugins(response, is_bundled)),
         plugin_names=frozenset(_get_plugin_name(row[0]) for row in response.get_rows("descriptor")),

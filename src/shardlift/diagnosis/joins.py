@@ -1,4 +1,4 @@
-"""Detection of running nodes whose cluster refuses their version."""
+"""Detection of running nodes that cannot join their cluster."""
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
@@ -7,10 +7,10 @@ from dataclasses import replace
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.engine_logs.failure_cause import sanitize_log_text
+from shardlift.engine_logs.join_failures import JOINED, find_join_problem, is_without_master
 from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
 
-_JOINED = re.compile(r"(?:master|cluster-manager) node changed \{previous \[\], current \[\{")
 _FAILED = re.compile(r"failed to (?:join|send join request)")
 # From the engines' classes JoinTaskExecutor, NodeJoinExecutor and CompatibilityVersions.
 _REFUSAL = re.compile(
@@ -28,7 +28,7 @@ def find_join_refusal(log: Sequence[str]) -> str:
     refusal = ""
     has_failed = False
     for line in log:
-        if _JOINED.search(line):
+        if JOINED.search(line):
             refusal = ""
         if line.startswith(("[", "{")):  # other lines continue a record
             has_failed = bool(_FAILED.search(line))
@@ -37,24 +37,22 @@ def find_join_refusal(log: Sequence[str]) -> str:
     return sanitize_log_text(refusal)
 
 
-async def add_join_refusals[Evidence: NodeEvidence](
+async def add_join_problems[Evidence: NodeEvidence](
     nodes: Sequence[Evidence], read_log: Callable[[Evidence], Awaitable[Sequence[str]]]
 ) -> list[Evidence]:
-    """Check each running node that may be older than another. `read_log` returns its current process's log."""
+    """Check whether each running node is in its cluster. `read_log` returns its current process's log."""
     newest = max((node.written_by for node in nodes if node.written_by), default=None)
     is_complete = not has_unexamined_members(nodes) and all(node.written_by for node in nodes)
 
     async def check(node: Evidence) -> Evidence:
-        if (
-            node.state is not ServiceState.RUNNING
-            or node.written_by is None
-            or (is_complete and node.written_by == newest)
-        ):
+        if node.state is not ServiceState.RUNNING or node.written_by is None:
             return node
         try:
-            refusal = find_join_refusal(await read_log(node))
+            log = await read_log(node)
         except DriverError as error:
             return replace(node, gaps=(*node.gaps, error.explanation))
-        return replace(node, log_cause=refusal, is_refused=bool(refusal))
+        if not (is_complete and node.written_by == newest) and (refusal := find_join_refusal(log)):
+            return replace(node, log_cause=refusal, is_refused=True)
+        return replace(node, join_problem=find_join_problem(log) if is_without_master(log) else "")
 
     return list(await map_concurrently(nodes, check))

@@ -76,7 +76,8 @@ def find_interrupted_installation(node: NodeEvidence) -> str:
 
 
 def has_unfinished_installation(node: NodeEvidence) -> bool:
-    return node.is_package_broken or node.traces.has_demo_guard or bool(find_interrupted_installation(node))
+    has_traces = node.traces.has_demo_guard or bool(find_interrupted_installation(node))
+    return node.is_package_broken or bool(node.mixed_versions) or has_traces
 
 
 def list_lost_plugins(node: NodeEvidence, target: EngineRelease) -> list[str]:

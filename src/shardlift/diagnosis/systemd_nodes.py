@@ -37,6 +37,7 @@ class UnitEvidence(NodeEvidence):
     the installations beside that.
     """
 
+    engine: EngineKind = EngineKind.OPENSEARCH
     package: str = ""
     user: str = ""
     home: str = ""
@@ -52,7 +53,7 @@ class UnitEvidence(NodeEvidence):
 
     @property
     def engine_service(self) -> EngineService:
-        return EngineService(self.service, self.user, self.home, self.config)
+        return EngineService(self.service, self.user, self.home, self.config, self.engine)
 
     @property
     def is_vendor_package(self) -> bool:
@@ -135,6 +136,7 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         linked_home=decode_text(response.get_value("linked_home")),
         can_root_relink=bool(response.get_value("root_owns_link")),
         other_jars=tuple(map(decode_text, response.get_values("other_jar"))),
+        engine=EngineKind(response.get_value("product")),
         kind=response.get_value("kind"),
         package=duplicate[1] if duplicate else response.get_value("package"),
         user=response.get_value("account"),
@@ -152,7 +154,7 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
     bundled = {*response.get_values("packaged_plugin"), *(plugin.name for plugin in response.parse_plugins("packaged"))}
     node = add_installation_evidence(
         node,
-        EngineKind(response.get_value("product")),
+        node.engine,
         response,
         overrides={name: value for name, _, value in options},
         is_bundled=bundled.__contains__,

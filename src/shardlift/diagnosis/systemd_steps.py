@@ -94,6 +94,7 @@ class UnitRunbook:
             may_lack_security_settings=node.traces.has_demo_guard or not has_security_setting,
             may_lack_bundled_plugins=node.may_lack_bundled_plugins or bool(resumed),
             may_use_demo_file_names=b"esnode" in node.settings_file,
+            may_have_variables=b"${" in node.settings_file,
             interrupted_directory=resumed,
             may_engine_own_home=node.may_engine_own_home or target != node.installed,
         )
@@ -162,8 +163,10 @@ class UnitRunbook:
 
     def _make_archive_step(self, target: EngineRelease, warning: str) -> DiagnosisStep:
         node = self._node
-        if not node.linked_home:
+        if not node.linked_home or node.mixed_versions:
             text = f"Replace bin, jdk, lib and modules in {node.home} with those of {target}. Keep all other files"
+            if node.mixed_versions:
+                text += ". Move the old directories away first, also those of the plugins that the archive has"
             return DiagnosisStep(StepKind.INSTALL, node.host, text, warning=warning)
         other = self._find_other_home(target)
         text = f"Point the link {node.home} to {other or 'a new directory'}, with {target}"

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from shardlift.diagnosis.causes import CauseKind, find_causes
 from shardlift.diagnosis.compatibility import can_open_data
 from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, ServiceState
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
@@ -112,3 +113,9 @@ def test_recovery_target_opens_data_and_is_not_left_by_all_other_nodes(nodes):
             assert can_open_data(node, decision.target)
             majors = [other.written_by.version.major for other in nodes if other is not node]
             assert decision.target.version.major >= min(majors, default=0)
+
+
+def test_two_releases_in_one_directory_are_the_only_cause():
+    error = "java.lang.NoSuchMethodError: 'void org.elasticsearch.common.Strings.<init>()'"
+    node = make_node(OLD, NEW, log_cause=error, mixed_versions=(Version.parse(OLD), Version.parse(NEW)))
+    assert [cause.kind for cause in find_causes(node)] == [CauseKind.MIXED_VERSIONS]

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
+from shardlift.diagnosis.decisions import RecoveryDecision, WayOut, decide_recovery
 from shardlift.diagnosis.evidence import DataPath, NodeEvidence, ServiceState
-from shardlift.diagnosis.joins import add_join_refusals, find_join_refusal
+from shardlift.diagnosis.joins import add_join_problems, find_join_refusal
 from shardlift.diagnosis.membership import find_required_release
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis
 from shardlift.diagnosis.steps import DiagnosisStep, StepKind
@@ -19,6 +19,7 @@ from shardlift.releases.engine_release import EngineRelease
 # Three records of the last node in long/hosts/test_diagnosis_clusters.py, with shortened stack traces.
 LOG = (Path(__file__).parents[2] / "data/join_logs/opensearch-2.19.4.txt").read_text().splitlines()
 LOST_ELECTION, JOINED, REFUSED = LOG[:4], LOG[4:5], LOG[5:]
+UNLISTED = (Path(__file__).parents[2] / "data/join_logs/unlisted-certificate.txt").read_text().splitlines()
 REFUSAL = "node version [2.19.4] is not supported. All nodes in the cluster are of a higher major [3]."
 # The string constants of Elasticsearch 7.17.29, 8.19.0 and 9.2.4, with sample values.
 ELASTICSEARCH_REFUSALS = [
@@ -73,7 +74,7 @@ async def test_log_is_checked_if_another_node_may_be_newer(others, is_refused):
     async def read_log(_node):
         return LOG
 
-    nodes = await add_join_refusals([make_node("h1", "2.19.4"), *others], read_log)
+    nodes = await add_join_problems([make_node("h1", "2.19.4"), *others], read_log)
     assert [node.is_refused for node in nodes] == [is_refused] + [False] * len(others)
 
 
@@ -96,3 +97,12 @@ def test_old_node_starts_before_upgraded_nodes_can_form_cluster_without_it():
     starts = [DiagnosisStep(StepKind.START, node.host, "Start") for node in nodes]
     steps = build_diagnosis(DiagnosisScope(["books"], name="books"), results, starts, []).steps
     assert [step.host for step in steps[:2]] == ["h2", "h1"]
+
+
+async def test_running_node_that_keeps_failing_to_join_needs_a_repair():
+    async def read_log(node):
+        return UNLISTED if node.host == "h2" else JOINED
+
+    nodes = await add_join_problems([make_node(host, "2.19.4") for host in ("h1", "h2")], read_log)
+    assert "nodes_dn" in nodes[1].join_problem
+    assert [decide_recovery(node, nodes, is_adopted=True).way_out for node in nodes] == [WayOut.NONE, WayOut.REPAIR]

@@ -48,7 +48,7 @@ class NodeDiagnosisDocument(Document):
     installed_as: str = Field(description="deb, rpm, archive or compose; empty if unknown")
     state: ServiceState = Field(description="State of the unit or container")
     restarts: int = Field(description="Number of automatic restarts")
-    log_cause: str = Field(description="Why the last start failed, according to the log")
+    log_cause: str = Field(description="Why the last start or join failed, according to the log")
     installed: str | None = Field(description="The release that the next start would run")
     written_by: str | None = Field(description="The release that last wrote the data")
     is_upper_bound: bool = Field(description="Whether an earlier release than `written_by` may have written the data")
@@ -72,7 +72,7 @@ class NodeDiagnosisDocument(Document):
             installed_as=node.kind,
             state=node.state,
             restarts=node.restarts,
-            log_cause=node.log_cause,
+            log_cause=node.log_cause or node.join_problem,
             installed=_get_release_reference(node.installed),
             written_by=_get_release_reference(node.written_by),
             is_upper_bound=node.is_upper_bound,
@@ -100,7 +100,7 @@ class RecoveryStepDocument(Document):
 class DiagnosisDocument(Document):
     """The result of a diagnosis. Nothing was changed or stored."""
 
-    ok: bool = Field(description="Whether every node is running, and none was refused by its cluster")
+    ok: bool = Field(description="Whether every node is running, and none is unable to join its cluster")
     nodes: list[NodeDiagnosisDocument] = Field(description="The nodes that were found")
     notes: list[str] = Field(description="What to consider before running the steps")
     steps: list[RecoveryStepDocument] = Field(description="The steps for all nodes, in order")
