@@ -57,6 +57,8 @@ CHANGED_BEHAVIOR = {
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
     "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
     "Evidence of lasting harm blocks": "tests/unit/planning/test_lasting_harm.py",
+    "A missing word list or a shared package blocks": "tests/unit/planning/test_rules_index_files.py",
+    "A node that cannot join fails the diagnosis": "tests/unit/diagnosis/test_joins.py",
     "A restore does not replace data that is on an absent node": "tests/flows/snapshots/test_restore_absent_nodes.py",
     "A restart refuses unknown names": "tests/unit/server/test_restart_requests.py",
     "An empty list of viewers means nobody": "tests/unit/access/test_oidc.py",

@@ -573,6 +573,7 @@ class CauseDocument(TypedDict):
         "foreign_file",
         "untried_version",
         "broken_package",
+        "mixed_versions",
         "masked_unit",
         "unit",
         "permissions",
