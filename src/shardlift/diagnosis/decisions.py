@@ -101,7 +101,10 @@ def protect_shared_installations(
 
 def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_adopted: bool) -> RecoveryDecision:
     """Choose the recovery strategy for a node. The members of an adopted cluster are known, and not just inferred."""
-    if node.join_problem and not any(other.needs_recovery for other in members):  # or else they may be its cause
+    are_all_up = all(
+        other.join_problem or (other.state is ServiceState.RUNNING and not other.is_refused) for other in members
+    )
+    if node.join_problem and are_all_up:  # or else the missing nodes may be its cause
         return RecoveryDecision(WayOut.REPAIR, _FIX_JOIN, node.written_by)
     if node.state is ServiceState.RUNNING and not node.is_refused:
         return RecoveryDecision(WayOut.NONE)

@@ -45,13 +45,15 @@ async def add_join_problems[Evidence: NodeEvidence](
     is_complete = not has_unexamined_members(nodes) and all(node.written_by for node in nodes)
 
     async def check(node: Evidence) -> Evidence:
-        if node.state is not ServiceState.RUNNING or node.written_by is None:
+        # Without a master, a node opens its HTTP port only after a timeout.
+        if node.state not in {ServiceState.RUNNING, ServiceState.STARTING} or node.written_by is None:
             return node
         try:
             log = await read_log(node)
         except DriverError as error:
             return replace(node, gaps=(*node.gaps, error.explanation))
-        if not (is_complete and node.written_by == newest) and (refusal := find_join_refusal(log)):
+        may_be_refused = node.state is ServiceState.RUNNING and not (is_complete and node.written_by == newest)
+        if may_be_refused and (refusal := find_join_refusal(log)):
             return replace(node, log_cause=refusal, is_refused=True)
         return replace(node, join_problem=find_join_problem(log) if is_without_master(log) else "")
 

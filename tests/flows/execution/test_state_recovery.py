@@ -129,3 +129,15 @@ async def test_new_indices_do_not_extend_wait_for_lost_primary(lab: SimulationLa
     roll_over()
     async with asyncio.timeout(3000):
         assert "some primaries have not started" in str((await lab.run_tasks()).fail_message)
+
+
+async def test_failed_allocations_are_retried_and_their_index_is_named(lab: SimulationLab) -> None:
+    del lab.world.configured[DELAY]
+    await submit_full_restart_upgrade(lab)
+    await lab.crash_at_event("begun", DATA, SubStep.CLUSTER_REJOIN)
+    await lab.clock.sleep(120)
+    lab.world.lose_shard("index-0", 0)
+    calls = set()
+    lab.fault = lambda _when, call, _where: calls.add(call)
+    assert "index-0[0]" in str((await lab.run_tasks()).fail_message)
+    assert "retry_failed" in calls

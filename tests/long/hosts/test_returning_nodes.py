@@ -5,12 +5,11 @@ import json
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
-from tests.support.real_hosts.books import VERSION
-from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts import archives
+from tests.support.real_hosts.fake_cluster import TARGET
 from tests.support.real_hosts.operators import start_operator_session
-from tests.support.real_hosts.packages import build_fake_releases, format_archive_name
 from tests.support.real_hosts.small_cluster import open_small_cluster
-from tests.support.real_hosts.upgrades import fetch_start_times
+from tests.support.real_hosts.upgrades import ensure_repository, fetch_start_times
 
 _WORDS = "/etc/opensearch/stop.txt"
 _WRITE_WORDS = f"echo the | sudo install -o opensearch /dev/stdin {_WORDS}"
@@ -62,9 +61,8 @@ def test_node_with_an_unlisted_certificate_says_why_it_does_not_join(books, fast
             books.rack.run("h3", f"sudo tee /etc/opensearch/certs/node.{suffix}", content)
         operator.run("restart", "books", "--node", "h3", "--no-rehearse", "--yes")
         assert "h3 keeps logging" in operator.wait_for_output("nodes_dn", "status", "books")
-        diagnosis = operator.run("diagnose", "books", code=3)
-    assert "cannot join its cluster" in diagnosis
-    assert "nodes_dn" in diagnosis
+        assert "nodes_dn" in operator.run("diagnose", "books", code=3)
+        assert "nodes_dn" in operator.wait_for_output("cannot join its cluster", "diagnose", "books")
 
 
 def test_commands_do_not_replace_a_package_under_another_node(rack, fast_home, monkeypatch):
@@ -76,7 +74,10 @@ def test_commands_do_not_replace_a_package_under_another_node(rack, fast_home, m
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         request = ("books", "--to", TARGET, "--no-snapshot")
         assert "share one package" in operator.run("upgrade", *request, "--by-hand", code=3)
-        runbook = operator.run("upgrade", *request, "--downtime", "--commands")
+        operator.run("upgrade", *request, "--commands", code=3)
+        ensure_repository(books)
+        operator.run("snapshot", "create", "books")
+        runbook = operator.run("upgrade", *request, "--downtime", "--by-hand", "--commands")
     assert "once for this host" in runbook
     assert "apt-get" not in runbook
 
@@ -87,12 +88,13 @@ def test_commands_do_not_replace_a_package_under_another_node(rack, fast_home, m
 
 
 def test_release_that_was_unpacked_over_another_is_diagnosed(rack, tmp_path, fast_home, monkeypatch):
-    books = create_fake_cluster(rack, tmp_path, "archive", 1)
-    archive = f"/srv/share/{build_fake_releases().name}/{format_archive_name('opensearch', TARGET)}"
+    books = archives.create_self_contained_cluster(rack, tmp_path, ("h1",))
+    unpack = f"tar -xzf /srv/share/archives/{archives.TARGET_ARCHIVE} --strip-components 1 --exclude '*/config'"
     with start_operator_session(books, fast_home, monkeypatch) as operator:
-        rack.run("h1", f"sudo tar -xzf {archive} --strip-components 1 --no-same-owner -C /opt/opensearch/")
-        rack.run("h1", "sudo systemctl restart opensearch; until systemctl -q is-failed opensearch; do sleep 0.2; done")
+        rack.run("h1", f"sudo systemctl stop elasticsearch && sudo {unpack} -C /opt/elasticsearch-{archives.VERSION}")
+        rack.run("h1", "sudo systemctl start elasticsearch")
+        rack.run("h1", "until systemctl -q is-failed elasticsearch; do sleep 0.2; done")
         operator.run("diagnose", "books", code=3)
         (node,) = json.loads(operator.run("diagnose", "books", "--json", code=3))["nodes"]
     assert "mixed_versions" in [cause["kind"] for cause in node["causes"]]
-    assert (node["way_out"], node["target"]) == ("back", f"opensearch:{VERSION}")
+    assert (node["way_out"], node["target"]) == ("back", f"elasticsearch:{archives.VERSION}")

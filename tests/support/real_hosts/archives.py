@@ -151,10 +151,10 @@ def open_archive_cluster(rack: Rack) -> BooksCluster:
     return cluster
 
 
-def create_self_contained_cluster(rack: Rack, directory: Path) -> BooksCluster:
+def create_self_contained_cluster(rack: Rack, directory: Path, hosts: tuple[str, ...] = HOSTS) -> BooksCluster:
     """Create the cluster on new hosts, with its configuration and data in the engine directory. It is not cached."""
     packages.build_elasticsearch_archives()
-    return _create_on_new_hosts(rack, directory, _INSTALL_SELF_CONTAINED)
+    return _create_on_new_hosts(rack, directory, _INSTALL_SELF_CONTAINED, hosts)
 
 
 def create_package_cluster(rack: Rack, directory: Path, *, plugin: bool = True) -> BooksCluster:
@@ -173,13 +173,13 @@ def create_package_cluster(rack: Rack, directory: Path, *, plugin: bool = True) 
     )
 
 
-def _create_on_new_hosts(rack: Rack, directory: Path, script: str) -> BooksCluster:
-    cluster = BooksCluster(rack, directory, "elasticsearch", VERSION)
-    for name in HOSTS:
+def _create_on_new_hosts(rack: Rack, directory: Path, script: str, hosts: tuple[str, ...] = HOSTS) -> BooksCluster:
+    cluster = BooksCluster(rack, directory, "elasticsearch", VERSION, hosts=hosts)
+    for name in hosts:
         rack.join(name)
         rack.reset_disk(name)
         rack.boot(name)
-    provision_cluster(cluster, partial(install_with_script, script))
+    provision_cluster(cluster, partial(install_with_script, script, more={"cluster.initial_master_nodes": hosts}))
     _wait_for_pending_tasks(cluster)
     return cluster
 

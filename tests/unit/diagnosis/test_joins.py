@@ -99,10 +99,19 @@ def test_old_node_starts_before_upgraded_nodes_can_form_cluster_without_it():
     assert [step.host for step in steps[:2]] == ["h2", "h1"]
 
 
-async def test_running_node_that_keeps_failing_to_join_needs_a_repair():
+@pytest.mark.parametrize(
+    ("states", "ways_out"),
+    [
+        (("running", "running"), ("none", "repair")),
+        (("running", "starting"), ("none", "repair")),
+        (("starting", "running"), ("unknown", "none")),
+    ],
+)
+async def test_node_that_keeps_failing_to_join_needs_a_repair_if_the_others_are_up(states, ways_out):
     async def read_log(node):
         return UNLISTED if node.host == "h2" else JOINED
 
-    nodes = await add_join_problems([make_node(host, "2.19.4") for host in ("h1", "h2")], read_log)
+    nodes = [replace(make_node(f"h{at}", "2.19.4"), state=ServiceState(state)) for at, state in enumerate(states, 1)]
+    nodes = await add_join_problems(nodes, read_log)
     assert "nodes_dn" in nodes[1].join_problem
-    assert [decide_recovery(node, nodes, is_adopted=True).way_out for node in nodes] == [WayOut.NONE, WayOut.REPAIR]
+    assert tuple(decide_recovery(node, nodes, is_adopted=True).way_out for node in nodes) == ways_out

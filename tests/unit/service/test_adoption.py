@@ -285,3 +285,14 @@ def test_node_without_http_address_is_reported(shardlift: Command, wording) -> N
         code, _, err = shardlift("cluster", "adopt", "prod", url)
     assert (code, "data-0" in err) == (2, True), err
     assert err == wording
+
+
+def test_loopback_address_behind_a_proxy_is_named_as_the_cause(
+    shardlift: Command, start: Callable[..., AdoptableCluster], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    config = tmp_path / "ssh_config"
+    config.write_text(f"Port {asyncio.run(find_unused_url()).rpartition(':')[2]}\n")
+    monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(config))
+    code, _, error = shardlift("cluster", "adopt", "prod", start(unreachable=frozenset(NAMES)).url, "--ssh", "ops@")
+    assert code == 2
+    assert "publishes the loopback address 127.0.0.1" in " ".join(error.split())

@@ -16,6 +16,7 @@ from shardlift.planning.rules.reallocation import suggest_reallocation_remedy
 from shardlift.planning.rules.unassigned import is_waiting_for_node
 from shardlift.planning.safety import format_shard_names
 
+_CHECK_FILES = "fix that error, and check that each data node can read these files in its configuration directory"
 _RETRY_INTERVAL_S = 60.0
 # The engine has found a node for the copy, or is still searching. No action is needed.
 _TRANSIENT_DECISIONS = frozenset({"yes", "throttled", "awaiting_info"})
@@ -66,9 +67,10 @@ class UnassignedShardExplainer:
             return f" (not yet; the engine's decision is {explanation.can_move})"
         objection = _find_blocking_decision(explanation, self._ctx.node.name)
         if explanation.failure and (objection is None or objection.decider == "max_retry"):
-            self.remedy = _advise_failed_allocation(observation, explanation.index)
-            failure = remove_stack_frames(explanation.failure)
-            return f"; for {explanation.index}[{explanation.shard}], the engine reports: {failure}"
+            files = _format_analysis_files(observation, explanation.index)
+            self.remedy = _CHECK_FILES if files else "fix that error on the shard's node"
+            reason = f"; for {explanation.index}[{explanation.shard}], the engine reports: "
+            return reason + remove_stack_frames(explanation.failure) + (files and f"; its analyzers read {files}")
         if objection is None:
             return f" (the engine's decision is {explanation.can_move})"
         setting = extract_blocking_setting(objection)
@@ -91,15 +93,11 @@ def advise_retry(remedy: str | None) -> str:
     return advise("{}, then try again", remedy or "find the cause with GET _cluster/allocation/explain and fix it")
 
 
-def _advise_failed_allocation(observation: Observation, name: str) -> str:
-    """Return the remedy. It names the analyzers' files, because the engines' errors may not."""
-    paths = [
-        path for index in observation.indices if index.name == name for path in list_analysis_files(index.settings)
-    ]
-    if not paths:
-        return "fix that error on the shard's node"
-    files = format_names([*map(quote_name, paths)])
-    return f"fix that error, and check that each data node can read {files} in its configuration directory"
+def _format_analysis_files(observation: Observation, name: str) -> str:
+    """Return the files that the index needs. The engines' errors name only the setting."""
+    settings = next((index.settings for index in observation.indices if index.name == name), {})
+    paths = list_analysis_files(settings)
+    return format_names([*map(quote_name, paths)]) if paths else ""
 
 
 def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | None:
