@@ -7,9 +7,10 @@ from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
 from tests.support.real_hosts import archives
 from tests.support.real_hosts.fake_cluster import TARGET
+from tests.support.real_hosts.full_cluster import register_repository
 from tests.support.real_hosts.operators import start_operator_session
 from tests.support.real_hosts.small_cluster import open_small_cluster
-from tests.support.real_hosts.upgrades import ensure_repository, fetch_start_times
+from tests.support.real_hosts.upgrades import fetch_start_times
 
 _WORDS = "/etc/opensearch/stop.txt"
 _WRITE_WORDS = f"echo the | sudo install -o opensearch /dev/stdin {_WORDS}"
@@ -75,7 +76,7 @@ def test_commands_do_not_replace_a_package_under_another_node(rack, fast_home, m
         request = ("books", "--to", TARGET, "--no-snapshot")
         assert "share one package" in operator.run("upgrade", *request, "--by-hand", code=3)
         operator.run("upgrade", *request, "--commands", code=3)
-        ensure_repository(books)
+        register_repository(books, "shardlift")
         operator.run("snapshot", "create", "books")
         runbook = operator.run("upgrade", *request, "--downtime", "--by-hand", "--commands")
     assert "once for this host" in runbook

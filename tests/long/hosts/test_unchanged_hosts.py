@@ -27,11 +27,11 @@ _ANALYSIS = {
     "analyzer": {"default": {"tokenizer": "standard", "filter": ["own"]}},
 }
 _DATA = ("/var/lib/elasticsearch/*", f"{_SECOND_PATH}/*", f"{BACKUPS}/*", f"{REPLACED}*")
-# What the package owns, its converted keystore, and the rollback data.
+# What the package and its scripts own, the converted keystore, and the rollback data.
 _UPGRADED = (
     *("deb elasticsearch", "/usr/share/elasticsearch/*", "/usr/lib/systemd/system/elasticsearch.service"),
     *(f"{_CONFIG}/{name}" for name in ("jvm.options", "log4j2.properties", "elasticsearch.keystore", "*.example.yml")),
-    *("/etc/init.d/elasticsearch", "/var/lib/shardlift-kept*"),
+    *(f"{_CONFIG}/.elasticsearch.keystore.initial_md5sum", "/etc/init.d/elasticsearch", "/var/lib/shardlift-kept*"),
 )
 
 
@@ -66,7 +66,8 @@ def test_tasks_leave_the_hosts_as_they_were(rack, fast_home, monkeypatch, subtes
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         plan = operator.run("restart", "books", "--node", "h2", "--no-rehearse", "--yes", "--watch")
         compare("restart", ELASTICSEARCH_7)
-        assert all(unit in plan for unit in UNITS)
+        with subtests.test("plan"):
+            assert all(unit in plan for unit in UNITS)
 
         canary = operator.upgrade_canary(TARGET, "--no-rehearse")
         assert list_running_dependents(rack, canary) == [*UNITS]
