@@ -3,7 +3,7 @@
 import json
 
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command
-from tests.support.clusters.observations import make_observed_node
+from tests.support.clusters.observations import NAMES, make_observed_node
 from tests.support.clusters.samples import make_image
 from tests.support.real_hosts import archives
 from tests.support.real_hosts.fake_cluster import TARGET
@@ -83,7 +83,7 @@ def test_commands_do_not_replace_a_package_under_another_node(rack, fast_home, m
     assert "apt-get" not in runbook
 
     # Nodes with different addresses look unrelated, so the script has its own check.
-    script = build_upgrade_command(make_observed_node("h1", installed_as="deb"), make_image(TARGET))
+    script = build_upgrade_command(make_observed_node(NAMES[0], installed_as="deb"), make_image(TARGET))
     assert b"opensearch@b.service also runs this engine" in rack.run_ssh("h1", script, capture_output=True).stderr
     assert fetch_start_times(books) == started
 
