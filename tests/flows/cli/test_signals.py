@@ -110,6 +110,7 @@ def test_task_waiting_for_window_is_not_reported_as_interrupted(slow) -> None:
 def test_server_continues_task_after_command_times_out(slow, fast_home: Path, wording) -> None:
     with start_cli_process("serve", "--port", "0") as server:
         server.wait_for_message("serving")
+        slow("check", "books", *TO)  # a new server's first request loads its modules, which can take the whole timeout
         code, task, err = slow(*UPGRADE, "--timeout", "3s", "--json")
         assert (code, task["error"]) == (6, "timeout")
         assert err.splitlines()[-1] == wording

@@ -27,7 +27,7 @@ show)
         "ExecStart={ path=$HOST/engine/bin/systemd-entrypoint ; }" "Environment=OPENSEARCH_PATH_CONF=$HOST/config" \
         'ExecStartPre={ path=/bin/mkdir ; argv[]=/bin/mkdir -p /dev/shm/performanceanalyzer ; }' \
         "EnvironmentFiles=$HOST/default (ignore_errors=yes)" "EnvironmentFiles=$HOST/none (ignore_errors=yes)" |
-        cat - "$HOST/own" | grep -E "^($(echo "$3" | tr , '|'))="
+        cat - "$HOST/own" | grep -E "^($(echo "$3" | tr , '|'))=" || true
     ;;
 esac
 """

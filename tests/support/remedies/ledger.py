@@ -39,6 +39,7 @@ _UPGRADED, _OLD = (
 _RUNBOOK = f"{_REAL}test_rolling_runbook_and_read_only_remedy_allow_upgrade"
 _DOWNTIME = f"{_REAL}test_full_cluster_restart_runbook_upgrades_cluster"
 _LINE = "long/hosts/test_printed_line.py::test_printed_command_upgrades_host_and_starts_engine_once"
+_PRINTED = "unit/planning/test_printed_rejection.py::"
 _UNIT = f"{_HOSTS}test_remedies_fix_unit_that_would_not_start"
 _MODULE = "the archives for tests lack the module {}"
 _AGENT, _COMPOSE = "long/hosts/test_agent.py::", "long/compose/"
@@ -248,6 +249,19 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "host_commands._iter_dnf_install": VerifiedRemedy(2, _CONTRACT, but="dnf5"),
     "host_commands.iter_install": VerifiedRemedy(4, _CONTRACT, but="elasticsearch-oss, whose packages we cannot get"),
     "host_commands.build_plugin_download": UnverifiedRemedy(1, "the test hosts reach no vendor"),
+    "host_commands._iter_defaults_function": VerifiedRemedy(
+        1, f"{_PRINTED}test_variables_have_defaults_only_while_the_tool_runs", but="a real package's scripts"
+    ),
+    "host_commands.iter_engine_check": VerifiedRemedy(
+        3, "long/hosts/test_returning_nodes.py::test_commands_do_not_replace_a_package_under_another_node"
+    ),
+    "manual_rejection._build_revert_command": VerifiedRemedy(
+        1, f"{_PRINTED}test_canary_rejection_moves_only_engine_files_out_of_data_path"
+    ),
+    "manual_upgrade._iter_canary_backup_commands": VerifiedRemedy(
+        1, f"{_PRINTED}test_config_backup_survives_repeated_commands"
+    ),
+    "recovery_note.build_recovery_note": UnverifiedRemedy(1, "no test pastes the start of a dependent unit"),
     "scripts.build_script": VerifiedRemedy(1, _LINE),
     "manual_upgrade.build_download_and_stop_commands": VerifiedRemedy(
         1, "long/hosts/test_printed_line.py::test_printed_downtime_commands_download_stop_and_start_in_order"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.planning.advice.host_commands import EngineService
 from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command
 from shardlift.releases.data_entries import DATA_ENTRIES
@@ -118,3 +119,12 @@ def test_config_backup_survives_repeated_commands(host: SandboxHost) -> None:
     for name in CONFIGURATION:
         assert [(directory / filename).read_text() for filename in (name, f"{name}.~1~")] == ["old", NEW_CONTENT]
     assert "systemctl" not in host.reject_canary("data").stdout, "a finished rejection cannot empty the node again"
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_variables_have_defaults_only_while_the_tool_runs(host: SandboxHost, code: int) -> None:
+    host.write("etc/opensearch/opensearch.yml", "shelf: ${SHELF}-${ROW:1}\n")
+    tool = f'with_defaults sh -c "cat /etc/opensearch/opensearch.yml; exit {code}"'
+    result = host.run(EngineService.from_node(CANARY).build_script([tool]))
+    assert (result.returncode, result.stdout) == (code, "shelf: ${SHELF:shardlift-unset}-${ROW:1}\n")
+    assert (host.root / "etc/opensearch/opensearch.yml").read_text() == "shelf: ${SHELF}-${ROW:1}\n"

@@ -38,16 +38,16 @@ restore_installation() { # the node is stopped, and `version` is the saved one
     local keeps_repairs=''
     installation preflight
     systemctl stop "$ANALYZER" 2>/dev/null
-    # From this marker until another release is installed, every edit is a repair of the saved version's files.
-    test ! -e "$task/$unit/restored" || keeps_repairs=yes
+    ! has_restored_files || keeps_repairs=yes
     record_installed_files
     unhide_keystore                      # of an interrupted installation, or it would later replace the saved one
     restore_configuration                # the scripts of the old package must find the old keystore
     remove_record "$task/$unit/settings" # of an interrupted installation; the saved file has replaced it
     restore_unit_files
-    set_marker "$task/$unit/restored"
+    write_list "$task/$unit/restored" "$(installed_version)"
     watch_configuration
     (installation restore) || { record_installed_files; exit 1; }
+    write_list "$task/$unit/restored" "$version"
     record_installed_files
     restore_configuration # these scripts also edit and add files
     restore_unit_files
@@ -55,6 +55,11 @@ restore_installation() { # the node is stopped, and `version` is the saved one
     systemctl daemon-reload
     flush_installation
     remove_task_markers unconfigured
+}
+
+# Then every edit since is a repair of the saved version's files. The record has the version that was installed at that time.
+has_restored_files() { # by an earlier attempt, and nobody has installed another release since
+    test -e "$task/$unit/restored" && is_listed "$(installed_version)" "$(printf '%s\n' "$version" | cat - "$task/$unit/restored")"
 }
 
 restore_unit_files() {
