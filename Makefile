@@ -59,7 +59,7 @@ test: $(STAMP) ## the fast tests, which need only Python: two to three minutes o
 
 test-slow: $(STAMP) ## the tests marked `slow`; as root, this installs PostgreSQL and creates system users
 	@$(PROGRAMS) git openssl postgresql ssh
-	@$(PYTEST) tests/unit tests/flows -m slow --postgresql -n $$(($(CORES) + 2)) --dist worksteal $(COSTS) $(ARGS)
+	@$(PYTEST) tests/unit tests/flows -m "slow and not long" --postgresql -n $$(($(CORES) + 2)) --dist worksteal $(COSTS) $(ARGS)
 
 # both tiers of tests/unit
 test-unit: $(STAMP)
@@ -145,9 +145,9 @@ endif
 test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all tests have passed
 	@$(MAKE) --no-print-directory test-$(call choose,SUITE,$(LONG_SUITES)) RESUME='--resume $$@ --session-timeout $(PART_S)'
 
-# the cases of test-ssh that are marked `long`: other package types, and a real engine instead of the fake; needs root
+# the cases that are marked `long`: other package types and releases, and a real engine instead of the fake; needs root
 test-repeats: $(STAMP)
-	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS)
+	@$(PYTEST) tests/flows/store tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS)
 
 # injected bugs, and crashes with local nodes
 test-trials: $(STAMP)

@@ -64,13 +64,13 @@ SCHEMAS = {
     "eb35e7c6": "0028",
     "7dba942f": "0030",
 }
-WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
+WITH_PATHS = tuple(SCHEMAS)
 WITH_COMMANDS = ("7dba942f",)
 WITH_PENDING_CHANGES = ("eb35e7c6", *WITH_COMMANDS)
 WITH_CLAIMS = ("3c2dd91d", *WITH_PENDING_CHANGES)
 WITH_SAVED_INDEX = ("d123409e", *WITH_CLAIMS)
 WITH_SNAPSHOTS = ("46806acb", *WITH_SAVED_INDEX)
-WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", *WITH_SNAPSHOTS])
+WITH_RECOVERIES = ("1f3a1b29", *WITH_SNAPSHOTS)
 PENDING = {
     "full-restart": ([RUNNING], None),
     "pending-snapshot": ([], (1, None, False, True)),
@@ -78,6 +78,13 @@ PENDING = {
     "secret-commands": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
 }
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
+
+
+def resume_work_of(commits: tuple[str, ...]) -> pytest.MarkDecorator:
+    """CI runs the unfinished work of the oldest and the newest release. That of the others is a long test."""
+    ends = commits[0], commits[-1]
+    cases = [pytest.param(commit, marks=() if commit in ends else pytest.mark.long) for commit in commits]
+    return pytest.mark.parametrize("commit", cases)
 
 
 @asynccontextmanager
@@ -183,14 +190,14 @@ async def test_upgrades_from_earlier_release_are_resumed(commit: str, fast_home:
 
 
 @pytest.mark.sqlite
-@WITH_PATHS
+@pytest.mark.parametrize("commit", WITH_PATHS)
 def test_recorded_state_directory_has_expected_schema_version(commit: str, fast_home: Path) -> None:
     unpack_state_dir(commit, fast_home)
     with closing(sqlite3.connect(fast_home / "shardlift.db")) as database:
         assert database.execute("SELECT version_num FROM alembic_version").fetchall() == [(SCHEMAS[commit],)]
 
 
-@WITH_PATHS
+@pytest.mark.parametrize("commit", WITH_PATHS)
 async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         paths = await service.upgrade_paths.list_running()
@@ -218,20 +225,20 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
     }
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_upgrade_path_interrupted_in_second_hop_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "second-hop"):
         await _wait_for_path_success(service, "second-hop", OS_2)
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_upgrade_path_continues_after_failed_upgrade_is_retried(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-hop"):
         await service.retry((await _load_upgrade_path(service, "failed-hop")).task_id or "")
         await _wait_for_path_success(service, "failed-hop", OS_2)
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_blocked_upgrade_path_continues_after_reindex_is_allowed(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "blocked-hop"):
         assert "index_compatible" in ((await _load_upgrade_path(service, "blocked-hop")).waiting_for or "")
@@ -239,7 +246,7 @@ async def test_blocked_upgrade_path_continues_after_reindex_is_allowed(commit: s
         await _wait_for_path_success(service, "blocked-hop", OS_3)
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_group_upgrade_resumes_in_order_with_original_options(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "group-1", "group-2"):
         first, second = [await _wait_for_path_success(service, name, OS_3) for name in ("group-1", "group-2")]
@@ -251,7 +258,7 @@ async def test_group_upgrade_resumes_in_order_with_original_options(commit: str,
             assert (snapshots[0].observed.version, snapshots[0].observed.state) == ("2.19.4", SnapshotState.SUCCESS)
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         _, old = await _fetch_index_states(service, "half-built")
@@ -265,7 +272,7 @@ async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path)
         assert (plan.rebuilds, plan.findings) == ((), ())
 
 
-@WITH_PATHS
+@resume_work_of(WITH_PATHS)
 async def test_upgrade_path_completes_interrupted_index_rebuild(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         _, old = await _fetch_index_states(service, "half-built-hop")
@@ -275,7 +282,7 @@ async def test_upgrade_path_completes_interrupted_index_rebuild(commit: str, fas
         assert await _fetch_index_states(service, "half-built-hop") == [(False, DOCUMENTS)]
 
 
-@WITH_PATHS
+@pytest.mark.parametrize("commit", WITH_PATHS)
 async def test_recorded_spare_hosts_can_be_used_and_removed(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("spare-hosts")
@@ -303,14 +310,14 @@ async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]
     assert await _fetch_claims(service, name) == {}
 
 
-@WITH_RECOVERIES
+@resume_work_of(WITH_RECOVERIES)
 async def test_rollback_data_can_be_restored(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "rollback-data"):
         await service.rollbacks.rollback(await _get_latest_task(service, "rollback-data"))
         await _assert_recovered(service, "rollback-data", [SUCCESS, SUCCESS])
 
 
-@WITH_RECOVERIES
+@pytest.mark.parametrize("commit", WITH_RECOVERIES)
 async def test_rollback_data_can_be_finalized(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         assert (await service.load_cluster("rollback-data")).kept is not None
@@ -318,21 +325,21 @@ async def test_rollback_data_can_be_finalized(commit: str, fast_home: Path) -> N
         assert (await service.load_cluster("rollback-data")).kept is None
 
 
-@WITH_RECOVERIES
+@resume_work_of(WITH_RECOVERIES)
 async def test_failed_rollback_succeeds_after_retry(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-rollback"):
         await service.retry((await _get_latest_task(service, "failed-rollback")).id)
         await _assert_recovered(service, "failed-rollback", [SUCCESS, SUCCESS])
 
 
-@WITH_RECOVERIES
+@resume_work_of(WITH_RECOVERIES)
 async def test_waiting_canary_can_be_approved(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):
         await service.approve((await _get_latest_task(service, "waiting-canary")).id)
         await _wait_for_task_success(service, "waiting-canary")
 
 
-@WITH_RECOVERIES
+@resume_work_of(WITH_RECOVERIES)
 async def test_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):
         await service.reject((await _get_latest_task(service, "waiting-canary")).id)

@@ -4,6 +4,8 @@ import asyncio
 import json
 import uuid
 
+import pytest
+
 from tests.support.cli_process import run_cli_command
 from tests.support.engine.managed_cluster import extract_remedy_request
 from tests.support.real_hosts.default_elasticsearch import TARGET, VERSION, create_default_cluster
@@ -27,6 +29,7 @@ from tests.support.real_hosts.upgrades import (
 _REQUEST = ("books", "--to", TARGET, "--downtime")
 
 
+@pytest.mark.long
 def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_home, monkeypatch):
     books = create_default_cluster(rack, tmp_path, 1)
     logins = NativeLogins(books)
