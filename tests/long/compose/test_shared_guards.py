@@ -1,7 +1,8 @@
 """Tests that Compose projects get the same safety checks as nodes managed by systemd."""
 
-from tests.support.compose.examples import FAKE_NEW, write_fake_node
+from tests.support.compose.examples import FAKE_NEW, NEW, start_opensearch, write_fake_node
 from tests.support.compose.projects import NAME, SampleProject
+from tests.support.engine.secured import UPGRADE_ACCOUNT
 
 _CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 _CACHE = "node.search.cache.size"
@@ -29,3 +30,15 @@ def test_rehearsal_uses_small_snapshot_cache(project: SampleProject) -> None:
     project.write({"audit/report": _REPORT_CACHE})
     start_with_variables(project, f"{_CACHE}: 2tb", "BASH_ENV: /audit/report")
     assert "cache size [1gb]" in project.run(*_CHECK, "--rehearse", code=3)
+
+
+def test_missing_word_list_blocks_the_upgrade(project: SampleProject) -> None:
+    start_opensearch(project, "data")
+    project.run_compose("exec", "-T", "search", "touch", "config/kept.txt", "config/lost.txt")
+    filters = {name: {"type": "stop", "stopwords_path": f"{name}.txt"} for name in ("kept", "lost")}
+    settings = {"number_of_replicas": 0, "analysis": {"filter": filters}}
+    project.request("PUT", "/words", {"settings": settings}).raise_for_status()
+    project.run_compose("exec", "-T", "search", "rm", "config/lost.txt")
+    project.adopt("--user", UPGRADE_ACCOUNT[0])
+    findings = project.list_findings("check", NAME, "--to", NEW, "--downtime", rule="index_files_present", code=3)
+    assert [finding.evidence for finding in findings] == ["lost.txt is read by words"]
