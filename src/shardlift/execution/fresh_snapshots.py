@@ -7,6 +7,7 @@ import math
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from http import HTTPStatus
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
@@ -59,8 +60,8 @@ class FreshSnapshots:
         try:
             found = await self.engine.fetch_snapshots(latest.repository, [latest.name], indices=False)
         except EngineError as error:
-            if error.status is None:
-                raise
+            if error.status in {None, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}:
+                raise  # a busy cluster says nothing about the snapshot
             return None
         exists = any(
             entry.state is SnapshotState.SUCCESS and latest.uuid in {"", entry.uuid} for entry in found.values()

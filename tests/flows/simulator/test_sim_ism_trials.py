@@ -16,7 +16,8 @@ pytestmark = pytest.mark.slow
 RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211, 8_000_280)
 # In 1024040, an old index is the result of a shrink that has not ended.
 # In 1024313, a hop is due while the replica of a new index recovers.
-PATH_SEEDS = (1_024_001, 1_024_040, 1_024_313)
+# In 1024473, the cluster refuses the request that confirms a complete snapshot.
+PATH_SEEDS = (1_024_001, 1_024_040, 1_024_313, 1_024_473)
 
 
 @pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, *PATH_SEEDS])
