@@ -38,6 +38,7 @@ _BACKLOG = 2048
 _ACCEPT_RETRY_DELAY_S = 0.1
 _SWEEP_INTERVAL_S = 1.0
 _LOG_INTERVAL_S = 60.0
+_EVENT_STREAM = (b"accept", b"text/event-stream")
 _NEVER_S = 10**6
 
 _log = structlog.get_logger(__name__)
@@ -138,6 +139,10 @@ class HttpServer(uvicorn.Server):
         del sockets
         assert self._limiter is not None, "uvicorn calls shutdown only after startup"
         self._limiter.close()
+        for connection in list(self.server_state.connections):
+            cycle = getattr(connection, "cycle", None)
+            if cycle and _EVENT_STREAM in cycle.scope["headers"]:  # it would only end by a cancellation
+                connection.transport.close()
         try:
             await super().shutdown(sockets=[self._listener])
         finally:

@@ -109,3 +109,16 @@ def test_server_listens_on_ipv6_address(
         assert httpx.URL(served["address"]).host == "::1"
         assert httpx.get(f"{served['address']}/docs", timeout=60, trust_env=False).status_code == 200
         assert shardlift("cluster", "list")[0] == 0
+
+
+def test_server_stops_without_a_traceback_while_a_page_is_open(
+    fast_home: Path, shardlift: Callable[..., tuple[int, Any, str]]
+) -> None:
+    with spawn_server(fast_home) as server, httpx.Client(timeout=60) as browser:
+        url = json.loads(read_log_until(server, "serving")[-1])["url"]
+        browser.get(shardlift("open", "--json")[1]["url"])
+        with browser.stream("GET", f"{url}/live/wall", headers={"accept": "text/event-stream"}) as stream:
+            events = stream.iter_lines()
+            assert next(events) == "event: news"
+            server.send_signal(signal.SIGTERM)
+            assert "Traceback" not in "".join(server.stderr.readlines())
