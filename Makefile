@@ -53,7 +53,7 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and verify that 
 	@echo "== demo: a real cluster on 127.x addresses, loaded, upgraded, checked, removed"
 	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
-test: $(STAMP) ## the fast tests, which need only Python: two to three minutes on two cores
+test: $(STAMP) ## the fast tests, which need only Python
 	@echo "== test: rules, whole simulated upgrades, commands and servers"
 	@$(PYTEST) tests/unit tests/flows -m "not slow" -n $(CORES) --dist worksteal $(ARGS)
 
