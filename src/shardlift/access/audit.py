@@ -20,6 +20,7 @@ ACCEPTED = "accepted"
 REFUSED = "refused"
 FAILED = "failed"
 SIGN_IN = "sign_in"
+GROUP_PREFIX = "group "
 WITHOUT_SNAPSHOT = "without a snapshot"
 _SUBJECT_MAX = 128  # as in store/tables.py
 
@@ -77,6 +78,12 @@ def set_audit_action(
     entry.subject = subject or entry.subject
 
 
+def audit_group(group_id: str) -> None:
+    """Record on the current audit entry, if there is one, the group that the request has started."""
+    if (entry := _current_entry.get()) is not None:
+        entry.subject = ", ".join(filter(None, (f"{GROUP_PREFIX}{group_id}", entry.subject)))[:_SUBJECT_MAX]
+
+
 def audit_waivers(ignored_rules: Collection[str], *, snapshot: bool | None = None) -> None:
     """Record on the current audit entry, if there is one, that the request waives its snapshot or ignores rules."""
     waivers = [WITHOUT_SNAPSHOT] * (snapshot is False) + [f"ignoring {','.join(ignored_rules)}"] * bool(ignored_rules)
@@ -125,6 +132,12 @@ class AuditLog:
     async def load_cluster_names(self, project_id: str | None, cluster_ids: Collection[str]) -> dict[str, str]:
         """Return the names that the audit log has for these clusters, which may no longer exist."""
         return await self._store.load_cluster_names(project_id, cluster_ids) if cluster_ids else {}
+
+    @needs_permission(Permission.SEE)
+    async def load_revoked_key_names(self, project_id: str | None) -> dict[str, str]:
+        """Return the names of revoked keys by their IDs. Records of earlier releases have no name."""
+        subjects = (subject.partition(" ") for subject in await self._store.list_subjects(project_id, "key.revoke"))
+        return {ak: name for ak, _, name in subjects if name}
 
     @needs_permission(Permission.VERIFY_AUDIT)
     async def verify(self) -> AuditVerificationResult:

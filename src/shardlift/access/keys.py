@@ -154,7 +154,9 @@ class KeyService:
         """Revoke a key immediately. Raises UsageError for a project's last key unless `last` is set."""
         ak = await self._normalize_access_key(ak)
         set_audit_action("key.revoke", project_id=project_id or await self._store.find_project_id(ak), subject=ak)
-        return await self._store.revoke(ak, project_id, last=last)
+        key = await self._store.revoke(ak, project_id, last=last)
+        set_audit_action("key.revoke", subject=f"{ak} {key.name or key.project}")  # nothing else keeps its name
+        return key
 
     async def _normalize_access_key(self, ak: str) -> str:
         """Correct a generated access key that was typed in lowercase.

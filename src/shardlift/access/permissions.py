@@ -79,7 +79,7 @@ _DENIAL_HINTS = {
     AccessLevel.VIEWER: ("a key or an operator", "sign in with a key, or ask an administrator for the operator role"),
     AccessLevel.PROJECT: (
         "an operator",
-        "use a key that was created without --viewer, or ask an administrator for the operator role",
+        "use a key that is not read-only, or ask an administrator for the operator role",
     ),
     AccessLevel.ADMINISTRATOR: (
         "an administrator",

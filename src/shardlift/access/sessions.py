@@ -169,6 +169,12 @@ class SessionService:
         return _build_user(row) if row is not None and row.kind in _SESSION_KINDS else None
 
     @needs_permission(Permission.SIGN_IN)
+    async def is_from_link(self, token: str, link: str) -> bool:
+        """Return whether this shared link has created the session."""
+        row = await self._store.find(hash_token(token), self._clock.now())
+        return row is not None and row.link_sha256 == hash_token(link)
+
+    @needs_permission(Permission.SIGN_IN)
     async def redeem_link(self, link: str) -> NewSession:
         """Create a session from a sign-in link. Raises NotFoundError if the link is no longer valid."""
         digest = hash_token(link)

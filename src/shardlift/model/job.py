@@ -60,6 +60,7 @@ class Job:
     `results`: the finished rebuilds. After a crash, it may lack the latest one until the job is resumed.
     `after`: the job in the same group that must succeed first.
     `group_id`: an ID shared by jobs that were stored together, or None for a job created with its first task.
+    `group_size`: the number of these jobs, including those of clusters that have been removed since.
     `aborting`: whether the job is cleaning up after an abort or an `error`. It then runs only until all indices accept
     writes again or its sandbox is removed.
     `waits.until`: the time of the runner's next attempt.
@@ -81,6 +82,7 @@ class Job:
     rebuilds: tuple[Rebuild, ...] = ()
     after: str | None = None
     group_id: str | None = None
+    group_size: int = 1
     aborting: bool = False
     waits: Wait | None = None
     progress: Mapping[str, object] = field(default_factory=dict)
@@ -125,6 +127,7 @@ class Job:
             reindex=self.request.reindex,
             snapshot=self.request.snapshot is not False,
             group_id=self.group_id,
+            group_size=self.group_size,
         )
 
     def _get_displayed_wait(self) -> Wait | None:

@@ -69,6 +69,7 @@ class UpgradePath:
     reindex: bool = False
     snapshot: bool = False
     group_id: str | None = None
+    group_size: int = 1
 
     @property
     def look_at(self) -> datetime | None:

@@ -58,6 +58,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.preparation_timeout_s = PREPARATION_TIMEOUT_S
     app.state.detail_pages = UpgradeDetailCache(service)
     app.state.renderings = RenderCache(service.sessions)
+    app.state.results = Cache(_CACHE_SIZE)
     app.state.jobs, app.state.drafts = Cache(_CACHE_SIZE), Cache(_CACHE_SIZE)  # for `web.routes.jobs` and `onboarding`
     app.user_middleware.append(Middleware(PollFastPathMiddleware))  # innermost middleware
     return app

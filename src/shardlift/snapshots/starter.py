@@ -18,6 +18,7 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
 from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
@@ -188,8 +189,9 @@ async def _send_order(cluster: Cluster, changes: ChangeSender, order: SnapshotOr
         if error.status == HTTPStatus.NOT_FOUND and indices:
             known = sorted({copy.index for copy in await engine.fetch_shards()})
             missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
-            remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
-            raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
+            remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or none for all"
+            reason = f"{cluster.name} has no index {quote_name(missing)}" if missing else error.message
+            raise UsageError(reason, field="indices", value=indices, remedy=remedy) from None
         raise
 
 

@@ -153,6 +153,11 @@ class AuditStore:
         async with self._database.read() as connection:
             return {row.cluster_id: row.subject for row in await connection.execute(query.order_by(audit.c.id))}
 
+    async def list_subjects(self, project_id: str | None, action: str) -> tuple[str, ...]:
+        query = select(audit.c.subject).where(*build_project_filter(audit, project_id), audit.c.action == action)
+        async with self._database.read() as connection:
+            return tuple(await connection.scalars(query))
+
     async def verify(self) -> AuditVerificationResult:
         """Verify all records against their digests, ignoring those written before digests were introduced."""
         chains = ChainVerifier()

@@ -371,6 +371,7 @@ job = Table(
     Column("comparison", Text),
     Column("worker", Text),
     Column("results", JSON(none_as_null=True)),
+    Column("group_size", Integer, nullable=False, server_default="1"),
     _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
 )
 

@@ -16,8 +16,13 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
     """Put the canary's problem first in its task's summary. An unavailable canary is not offered for approval."""
     problem = cluster_state.canary_problem
     name = cluster_state.waiting_canary
-    if problem is None or name is None:
+    if name is None:
         return summary
+    if problem is None:
+        if not (summary.steps and cluster_state.down_nodes):
+            return summary
+        step = Step(text("Then decide on the canary {}", as_node_name(name)), "A rejection needs all other nodes.")
+        return replace(summary, steps=(*summary.steps, step))
     state = text("canary {} {}", as_node_name(name), problem.phrase)
     if summary.steps:  # the cluster has a more urgent problem
         return replace(summary, detail=join_text((text("The {}.", state), summary.detail)))
@@ -27,9 +32,11 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
         return replace(summary, sentence=headline, detail=join_text((advice, summary.detail)))
     actions = tuple(action for action in summary.actions if action.kind is not ActionKind.APPROVE)
     can_reject = any(action.kind is ActionKind.REJECT for action in actions)
+    diagnose = build_diagnose_command(cluster_state.cluster, [name])
+    way_out = "reject it" if can_reject else "abort the task"
     steps = (
-        Step("Find the cause in its log", command=build_diagnose_command(cluster_state.cluster, [name])),
-        Step(f"Then bring it back, or {'reject it' if can_reject else 'abort the task'}", actions=actions),
+        Step("Find the cause in its log", command=diagnose),
+        Step(f"Then fix that and start the node, or {way_out}" if diagnose else f"Then {way_out}", actions=actions),
     )
     detail = "Do not approve the canary now. It receives no shards, and no other node stops."
     return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps, is_canary_unavailable=True)

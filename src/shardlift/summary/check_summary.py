@@ -9,6 +9,7 @@ from shardlift.admission.checks.reports import CheckReport
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
 from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Finding, Image, Severity
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
@@ -34,7 +35,9 @@ _DETAILS_SHOWN = 6
 _NOT_DEAD = "dead_node_is_down"  # a warning that is part of the verdict
 NODE_DOWN = "nodes_present"  # also part of the verdict
 _NOT_STARTED = "Nothing was started."
-_TOO_SMALL = "The cluster is too small to stay available while a node is down. Use --downtime, or add nodes. "
+_TOO_SMALL = as_message(
+    advise("The cluster is too small to stay available while a node is down. Use --downtime, or add nodes.")
+)
 
 FindingDict = Mapping[str, Any]
 
@@ -126,7 +129,7 @@ def describe_move_request(cluster: Cluster, request: Move, nodes: int = 0) -> st
 
 
 def _format_zones(names: str) -> str:
-    zones = parse_comma_list(names)
+    zones = list(dict.fromkeys(parse_comma_list(names)))
     noun = "zone " if len(zones) == 1 else "zones "
     return text("{}{}", "" if names.lower().startswith("zone") else noun, format_node_list(zones))
 
@@ -182,7 +185,12 @@ def build_check_verdict(
         headline = text("{} cannot {} yet. Fix {} first", name, intent, format_count(len(blocks), "issue"))
         small = any(finding["tag"] == FindingTag.DOWNTIME_POSSIBLE for finding in blocks)
         return Summary(
-            SummaryState.NEEDS_OPERATOR, headline, _TOO_SMALL * small + _NOT_STARTED, (), tuple(facts), steps
+            SummaryState.NEEDS_OPERATOR,
+            headline,
+            join_text((_TOO_SMALL if small else "", _NOT_STARTED)),
+            (),
+            tuple(facts),
+            steps,
         )
     if host_issues:
         headline = text("{} can {} after you fix {}", name, intent, format_count(len(host_issues), "host issue"))

@@ -1,7 +1,7 @@
 """Summaries of an upgrade group's check and progress."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.model import Cluster, Image, TaskStatus, UpgradePathStatus
@@ -156,7 +156,19 @@ async def summarize_group_progress(
         _describe_member_progress(member, now.get(member.cluster.id), _format_target_release([target]), may_act=may_act)
         for member, target in zip(members, goals, strict=True)
     ]
-    return _summarize_members(lines, _format_target_release(goals), "you" if may_act else "an operator"), lines
+    summary = _summarize_members(lines, _format_target_release(goals), "you" if may_act else "an operator")
+    return _mention_removed_members(summary, members), lines
+
+
+def _mention_removed_members(summary: Summary, members: Sequence[GroupMember]) -> Summary:
+    """Do not call a group successful if the results of some clusters are gone."""
+    size = members[0].path.group_size
+    if size <= len(members):
+        return summary
+    removed = f"{size - len(members)} of its {size} clusters {'was' if size - len(members) == 1 else 'were'} removed"
+    if summary.state is SummaryState.OK:
+        return Summary(SummaryState.UNKNOWN, f"The group has ended, and {removed}", text("{}.", summary.sentence))
+    return replace(summary, detail=join_text((summary.detail, f"{removed}.")))
 
 
 def _describe_member_progress(

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.planning.recovery_method import RecoveryMethod
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.summary.data import Fact
 from shardlift.summary.facts import describe_failed_repositories, format_unverified_note, format_version_note
-from shardlift.summary.wording import format_rounded_duration, text
+from shardlift.summary.wording import as_message, format_rounded_duration, text
 
 if TYPE_CHECKING:  # imports all rules, which a status does not need
     from shardlift.admission.checks.reports import CheckReport
@@ -36,12 +37,11 @@ def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> 
     check = hops[0].with_downtime or hops[0]
     each = " for each hop" if len(hops) > 1 else ""
     if check.needs_downtime:
-        return Fact(_ROLLBACK_LABEL, "Unknown", "Run the check with --downtime")
+        return Fact(_ROLLBACK_LABEL, "Unknown", as_message(advise("Run the check with --downtime")))
     if check.recovery_method is RecoveryMethod.ROLLBACK:
         each += " with --downtime," if hops[0].with_downtime else ""
-        return Fact(
-            _ROLLBACK_LABEL, f"Available{each} until you finalize", "It loses all writes since the nodes stopped"
-        )
+        answer = as_message(advise("Available{} until you finalize", each))
+        return Fact(_ROLLBACK_LABEL, answer, "It loses all writes since the nodes stopped")
     if check.recovery_method is RecoveryMethod.REJECT:
         return Fact(_ROLLBACK_LABEL, f"Reject the canary{each} before approving it", "No data is lost")
     if check.recovery_method is RecoveryMethod.NO_OLD_PACKAGE:

@@ -81,3 +81,23 @@ def test_server_refuses_options_that_were_not_planned(site: WebUiServer, context
     page.locator("#how").evaluate("form => form.requestSubmit()")  # as a browser without scripts would
     expect(page.locator("main .error")).to_contain_text("no longer match the plan")
     assert site.call_api("GET", "clusters/books/tasks")["total"] == 0
+
+
+def test_index_is_replaced_and_its_snapshot_deleted_on_a_phone(site: WebUiServer, context: BrowserContext) -> None:
+    page = open_restore_form(site, context)
+    page.set_viewport_size({"width": 360, "height": 640})
+    click_button(page, "Restore")
+    expect(page.locator("#restore .error")).to_be_in_viewport()
+
+    page.get_by_label("Replace existing indices").check()
+    click_button(page, "Restore")
+    expect(page.locator("#restore .error")).to_contain_text("will replace the documents")
+    page.get_by_label("Name of the target cluster").fill("books")
+    click_button(page, "Restore")
+    expect(page.locator("#restore-notes")).to_contain_text("before-restore-")
+    page.reload()
+    expect(page.locator("#snapshots tbody tr"), "a reload takes no further safety snapshot").to_have_count(3)
+
+    page.get_by_role("link", name="Delete first").click()
+    click_button(page, "Delete the snapshot")
+    expect(page.locator("#snapshots tbody tr")).to_have_count(2)

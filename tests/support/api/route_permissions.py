@@ -17,7 +17,7 @@ _ROUTES = {
     "read the API documentation": "GET /docs; GET /docs/assets/{name}; GET /docs/start.js; GET /openapi.json",
     "view clusters and tasks": """
         GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help; GET /help/{name:path}
-        GET /clusters/{name}; GET /live/clusters/{name}
+        GET /clusters/{name}; GET /live/clusters/{name}; GET /groups/{operation_id}; GET /live/groups/{operation_id}
         GET /tasks/{task_id}; GET /live/tasks/{task_id}; GET /tasks/{task_id}/wall; GET /live/tasks/{task_id}/wall
         GET /tasks/{task_id}/history; GET /tasks/{task_id}/report; GET /tasks/{task_id}/nodes/{number}""",
     "check and plan upgrades": """
@@ -45,7 +45,7 @@ _ROUTES = {
         GET /activity; GET /releases; GET /jobs/{operation_id}; GET /live/jobs/{operation_id}
         GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
         GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
-        GET /tasks/{task_id}/rules; GET /groups/{operation_id}; GET /live/groups/{operation_id}""",
+        GET /tasks/{task_id}/rules""",
     "run tasks": """
         POST C/inst-type/{inst_type}/image/upgrade; PUT C/upgrade/{action_id}/retry
         POST C/inst-type/{inst_type}/azmigrate; PUT C/instance/{instance_id}/replace
@@ -73,6 +73,7 @@ _ROUTES = {
         GET /tasks/{task_id}/rollback; POST /tasks/{task_id}/rollback""",
     "repair clusters": "POST /clusters/{name}/start; POST /clusters/{name}/allocation",
     "take, restore and delete snapshots": """
+        GET /clusters/{name}/snapshots/delete; POST /clusters/{name}/snapshots/delete
         POST C/index_snapshot; DELETE C/index_snapshot/{snapshot_id}; POST C/index_snapshot/policy
         POST C/index_snapshot/setting; POST C/index_snapshot/auto_setting; DELETE C/index_snapshots
         POST A/clusters/{cluster}/snapshots; DELETE A/clusters/{cluster}/snapshots/{snapshot}

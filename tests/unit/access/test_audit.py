@@ -198,7 +198,7 @@ def test_cli_commands_are_audited(command) -> None:
         ("project.create", "accepted", "", "one"),
         ("key.create", "accepted", "", second["ak"]),
         ("key.rotate", "accepted", "", second["ak"]),
-        ("key.revoke", "accepted", "", first["ak"]),
+        ("key.revoke", "accepted", "", f"{first['ak']} one"),
         ("key.revoke", "refused", "CSS.0001", second["ak"]),
     ]
     assert all(row["actor"].startswith("user:") and row["door"] == "command" for row in rows)

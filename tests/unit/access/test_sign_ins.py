@@ -96,7 +96,8 @@ async def test_revoking_all_shared_links_ignores_user_name_and_key_rotation(
     guest = await sign_in_with_link(api, link)
     browser = await sign_in_with_token(api, (await api.service.keys.rotate(key.ak)).token)
     assert await guest.fetch_current_user() is not None, "the old token is still valid"
-    assert re.findall(r"<h1>(.*?)</h1>", (await browser.submit_form("/share/end")).text) == wording
+    result = (await browser.submit_form("/share/end")).headers["location"]
+    assert re.findall(r"<h1>(.*?)</h1>", (await browser.get(result)).text) == wording
     assert (await guest.fetch_current_user(), (await Browser(api).get(link)).status_code) == (None, 404)
 
 

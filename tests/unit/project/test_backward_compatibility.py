@@ -60,6 +60,7 @@ CHANGED_BEHAVIOR = {
     "A missing word list or a shared package blocks": "tests/unit/planning/test_rules_index_files.py",
     "A node that cannot join fails the diagnosis": "tests/unit/diagnosis/test_joins.py",
     "A restore does not replace data that is on an absent node": "tests/flows/snapshots/test_restore_absent_nodes.py",
+    "The audit log has more details": "tests/unit/server/test_web_records.py",
     "A restart refuses unknown names": "tests/unit/server/test_restart_requests.py",
     "An empty list of viewers means nobody": "tests/unit/access/test_oidc.py",
     "Only the owner sees the arguments of hooks and host commands": "tests/flows/server/test_secret_arguments.py",

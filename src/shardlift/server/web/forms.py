@@ -6,10 +6,12 @@ from dataclasses import dataclass, field
 from starlette.responses import HTMLResponse
 
 from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.messages.remedy import get_commands
 from shardlift.model import Finding, Policy
 from shardlift.server.audit import ERROR_CODE_KEY
 from shardlift.server.errors import to_native_error
 from shardlift.server.web.rendering import render_content, render_full_page
+from shardlift.server.web.views.controls import name_controls
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.markup import render_message_html
 from shardlift.server.web.visitors import Visitor
@@ -44,13 +46,18 @@ class Form:
         field_name = (error.field or "").lstrip("-").replace("-", "_").lower()
         self.status, visit.request.scope[ERROR_CODE_KEY] = api_error.spec.status, api_error.spec.code
         self.findings = error.findings if isinstance(error, RefusedError) else ()
-        message = str(api_error.extra["message"])
+        message: str = name_controls(str(api_error.extra["message"]))
         remedy = "" if self.findings else api_error.extra.get("remedy")
         name = other.get(field_name, field_name if field_name in names else "")
         message = message.removeprefix(f"{error.field}: ") if name else message
-        if name and message.startswith(f"{error.field} "):
-            message = f"it{message.removeprefix(str(error.field))}"
-        markup = render_message_html(f"{to_sentence(message)} {to_sentence(str(remedy)) if remedy else ''}".strip())
+        if (
+            name
+            and (rest := message.removeprefix(f"{error.field} ")) != message
+            and not rest.startswith(str(error.value))
+        ):
+            message = f"it {rest}"
+        advice = to_sentence(name_controls(str(remedy), get_commands(error.remedy))) if remedy else ""
+        markup = render_message_html(f"{to_sentence(message)} {advice}".strip())
         if name:
             self.errors[name] = markup
         else:

@@ -17,6 +17,7 @@ from shardlift.messages.scripts import format_script
 from shardlift.server.web.views import nodes
 from shardlift.server.web.views.buttons import build_button
 from shardlift.server.web.views.cluster import highlight_cause
+from shardlift.server.web.views.controls import name_controls
 from shardlift.server.web.views.markup import render_message_html, sanitize_template_value
 from shardlift.server.web.visitors import Visitor
 from shardlift.summary import wording
@@ -78,6 +79,7 @@ def get_template_environment() -> Environment:
     env.filters |= {
         "printable": to_printable,
         "message_html": render_message_html,
+        "name_controls": name_controls,
         "button": build_button,
         "highlight_cause": highlight_cause,
     }

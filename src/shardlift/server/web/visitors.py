@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
-from shardlift.access.audit import get_audit_entry
+from shardlift.access.audit import SIGN_IN, get_audit_entry, set_audit_action
 from shardlift.access.permissions import AccessLevel, Permission, set_access_level
 from shardlift.access.sessions import SessionUser
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
@@ -25,6 +25,8 @@ from shardlift.server.auth.limits import ThrottledError
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
+WEB_DOOR = "page"
+"""The interface in the audit records of the web UI."""
 _FIELDS_MAX = 5000  # a group form has fields for each cluster
 _YEAR_S = 365 * 86_400
 
@@ -112,6 +114,9 @@ async def switch_session(request: Request, response: Response, token: str, *, pe
     """
     if previous := request.cookies.get(get_cookie_name(request)):
         await get_app_service(request).sessions.end_replaced_session(previous)
+    if user := await get_app_service(request).sessions.find_user(token):
+        _audit_as(user)
+        set_audit_action(SIGN_IN)
     secure = request.url.scheme == "https"
     age_s = _YEAR_S if persistent else None
     response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
@@ -173,15 +178,18 @@ async def authenticate_visitor(request: Request) -> Visitor:
     wait_s = get_rate_limits(request).keys.take_token(user.rate_limit_key)
     if wait_s:
         raise ThrottledError(wait_s, "You have exceeded the rate limit.")
-    entry = get_audit_entry()
-    if entry is not None:
-        entry.door, entry.actor, entry.project_id = "page", f"person:{user.name}", user.project_id or ""
+    _audit_as(user)
     set_access_level(user.level)
     csrf = derive_csrf_token(token)
     form = await read_form(request, owner=user.level is AccessLevel.OWNER) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):
         raise ForbiddenError("this form has expired", remedy="go back, reload the page, and submit it again")
     return Visitor(request, service, user, csrf, form)
+
+
+def _audit_as(user: SessionUser) -> None:
+    if (entry := get_audit_entry()) is not None:
+        entry.door, entry.actor, entry.project_id = WEB_DOOR, f"person:{user.name}", user.project_id or ""
 
 
 def derive_csrf_token(token: str) -> str:

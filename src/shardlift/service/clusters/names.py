@@ -26,3 +26,9 @@ def validate_adopted_cluster_name(name: str) -> None:
 
 def _make_name_error(name: str, remedy: str) -> UsageError:
     return UsageError(f"{name!r} is not a valid cluster name", field="name", value=name, remedy=remedy)
+
+
+def convert_to_cluster_name(text: str) -> str:
+    """Return a valid name for an adopted cluster that resembles the engine's own name for it."""
+    match = _ADOPTED_NAME.search(re.sub(r"[^A-Za-z0-9_.-]+", "-", text))
+    return match[0].rstrip("-") if match else "cluster"

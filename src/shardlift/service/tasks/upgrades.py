@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from shardlift.access.audit import ACCEPTED, AuditLog, audit_waivers, get_audit_entry, set_audit_action
+from shardlift.access.audit import ACCEPTED, AuditLog, audit_group, audit_waivers, get_audit_entry, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import require_idle_for_check
@@ -268,8 +268,10 @@ class Upgrades:
         """
         jobs = await self._prepare_jobs(requests)
         group_id = group_id or jobs[0].id
-        await self._store_jobs([replace(job, group_id=group_id) for job in jobs], requests)
+        await self._store_jobs([replace(job, group_id=group_id, group_size=len(jobs)) for job in jobs], requests)
         if (audit_entry := get_audit_entry()) is not None:
+            if len(jobs) > 1:
+                audit_group(group_id)
             for job in jobs[:-1]:  # The request's own audit record covers the last cluster.
                 await self._audit.record(replace(audit_entry, cluster_id=job.cluster_id), ACCEPTED)
         return group_id

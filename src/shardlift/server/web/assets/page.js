@@ -213,6 +213,7 @@ document.addEventListener("change", async (event) => { // load the selected file
 localTimes(document);
 const zone = document.getElementById("zone");
 if (zone) zone.textContent = `your time zone, ${Intl.DateTimeFormat().resolvedOptions().timeZone}`;
+document.querySelector(".error[role=alert]")?.scrollIntoView({ block: "center" });
 document.querySelector("[aria-invalid]")?.focus();
 if (live) setInterval(warnIfSilent, 1000);
 connect();

@@ -22,6 +22,7 @@ from shardlift.server.web.routes import (
     records,
     rollback,
     sharing,
+    snapshots,
     tasks,
     upgrades,
 )
@@ -36,6 +37,7 @@ ROUTERS = tuple(
         onboarding,
         groups,
         clusters,
+        snapshots,
         upgrades,
         node_operations,
         tasks,

@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from shardlift.access.audit import get_audit_entry
 from shardlift.access.permissions import Permission, authorize_as, set_access_level
 from shardlift.access.sessions import Role, SessionService, SessionUser, format_user_name
 from shardlift.server.auth.callers import authenticate_token, get_access_level
@@ -15,6 +16,7 @@ from shardlift.server.errors import ApiError
 from shardlift.server.web import oidc
 from shardlift.server.web.rendering import ASSETS, load_asset, render_content, render_full_page, render_icon
 from shardlift.server.web.visitors import (
+    WEB_DOOR,
     Visitor,
     VisitorDep,
     derive_csrf_token,
@@ -99,6 +101,8 @@ async def sign_in(request: Request) -> Response:
         return _render_sign_in_page(
             request, next_url, "This form has expired, or came from a different site. Paste the token here.", 403
         )
+    if (entry := get_audit_entry()) is not None:
+        entry.door = WEB_DOOR
     try:
         key = await authenticate_token(service, request, form.get("token", "").strip())
     except ApiError as error:
@@ -156,6 +160,8 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
     if request.method == "HEAD":  # a link scanner must not use up the link
         return Response()
     current = await _find_current_visitor(request)
+    if current is not None and await current.service.sessions.is_from_link(current.token, link):
+        return RedirectResponse(sanitize_redirect_path(next), 303)  # a wall display outlives its link
     incoming = await get_app_service(request).sessions.find_user_by_sign_in_link(link)
     if current is not None and incoming is not None and _needs_user_switch_confirmation(current.user, incoming):
         change = f"/enter/{link}?{urlencode({'next': sanitize_redirect_path(next)})}"

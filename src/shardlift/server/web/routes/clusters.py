@@ -1,7 +1,7 @@
-"""Web UI routes for one cluster: status, repairs, upgrade path, snapshots, index rebuilds and removal."""
+"""Web UI routes for one cluster: status, repairs, upgrade path, index rebuilds and removal."""
 
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, replace
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 from urllib.parse import urlencode
 
@@ -13,36 +13,29 @@ from shardlift.access.permissions import Permission, authorize_as, require_permi
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Progress
-from shardlift.messages.formatting import format_names
-from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
-from shardlift.model.restore import RestoreReport
-from shardlift.polling.monitor import FRESH_S
-from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
+from shardlift.model import Cluster
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
-from shardlift.server.web.rendering import PageContent, render_content, render_full_page
+from shardlift.server.web.rendering import PageContent, render_content
 from shardlift.server.web.routes.jobs import WebJob, track_job
 from shardlift.server.web.routes.tasks import build_card_context, render_actions_page
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import build_node_rows
+from shardlift.server.web.views.history import format_task_title
 from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.permissions import get_removal_permission
 from shardlift.service.tasks.rebuilds import Rebuilds
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.snapshots.service import SnapshotService
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.facts import describe_last_snapshot
-from shardlift.summary.restore_summary import iter_restore_problems, summarize_restore
 from shardlift.summary.wording import NOUNS
 
 router = APIRouter()
 
 _TASKS_SHOWN = 10
 _REBUILD_FIELDS = ("system_indices", "no_snapshot", "repository")
-_RESTORES_SHOWN = 3  # limit for finished restores
-_RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 _JOIN_TIMEOUT_S = 300.0
 _JOIN_POLL_S = 1.0
 
@@ -72,7 +65,11 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             summary, values["menu_actions"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.list_tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [
-            (past_task, state_loader.find_target_image(service, cluster, past_task.image_id)) for past_task in tasks
+            (
+                past_task,
+                format_task_title(past_task, state_loader.find_target_image(service, cluster, past_task.image_id)),
+            )
+            for past_task in tasks
         ]
         kind = get_cluster_type(cluster.driver)
         permissions = {
@@ -165,112 +162,6 @@ async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
         set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
     await changes[action](cluster)
     return redirect_after_change(visit, here)
-
-
-@register_live_route(router, "/clusters/{name}/snapshots")
-@authorize_as(Permission.OPEN_PAGE)
-async def show_snapshots(visit: VisitorDep, name: str) -> Response:
-    cluster = await visit.load_cluster(name)
-    return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({})))
-
-
-def _list_snapshot_choices(snapshots: Iterable[ObservedSnapshot]) -> list[tuple[str, str]]:
-    """Return the names and labels of the restorable snapshots. Those with a flaw come last."""
-    restorable = [snapshot for snapshot in snapshots if snapshot.state in _RESTORABLE]
-    choices = []
-    for snapshot in sorted(restorable, key=lambda snapshot: bool(_describe_flaw(snapshot))):
-        notes = [_describe_flaw(snapshot), f"needs {snapshot.required_version}" if snapshot.required_version else ""]
-        note = ", ".join(filter(None, notes))
-        choices.append((snapshot.name, f"{snapshot.name} ({note})" if note else snapshot.name))
-    return choices
-
-
-def _describe_flaw(snapshot: ObservedSnapshot) -> str:
-    if snapshot.unsafe:
-        return "unsafe after rollback"
-    if snapshot.verification == "failed":
-        return "failed verification"
-    return "incomplete" if snapshot.state is SnapshotState.PARTIAL else ""
-
-
-async def _render_snapshots(
-    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, report: RestoreReport | None = None
-) -> PageContent:
-    async def fetch_snapshots(_last: object) -> tuple[tuple[Snapshot, ...], tuple[SnapshotRestoreState, ...], str]:
-        snapshots: tuple[Snapshot, ...] = ()
-        try:
-            listing = await visit.service.snapshots.read_listing(cluster)
-            snapshots = listing.snapshots
-            unread = "; ".join(
-                f"repository {name} could not be read: {cause}" for name, cause in listing.errors.items()
-            )
-            return snapshots, (await visit.service.restores.list_restores(cluster)).restores, unread
-        except ShardliftError as error:
-            return snapshots, (), error.message
-
-    key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # show new snapshots immediately
-    result = await visit.service.monitor.fetch_cached(key, fetch_snapshots, FRESH_S)
-    snapshots, restores, problem = result or ((), (), "Querying the cluster")
-    others = (await visit.service.list_clusters(cluster.project_id)).items
-    finished = [entry for entry in restores if entry.status is RestoreStatus.SUCCESS]
-    return render_content(
-        "snapshots.html",
-        cluster=cluster,
-        snapshots=snapshots,
-        problem=problem,
-        form=form,
-        now=visit.service.clock.now(),
-        restore=restore or Form({}),
-        notes=[*iter_restore_problems(asdict(report))] if report else (),
-        commands=report.commands if report else (),
-        restorable=_list_snapshot_choices(entry.observed for entry in snapshots),
-        targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
-        restores=[
-            (
-                summarize_restore(entry.snapshot, cluster.name, entry.indices),
-                format_names([index.index for index in entry.indices]),
-            )
-            for entry in restores
-            if entry not in finished[_RESTORES_SHOWN:]
-        ],
-    )
-
-
-@router.post("/clusters/{name}/snapshots")
-@authorize_as(SnapshotService.create)
-async def take_snapshot(visit: VisitorDep, name: str) -> Response:
-    cluster = await visit.load_cluster(name)
-    form = Form(visit.form)
-    snapshot_name = form["name"] or f"snapshot-{visit.service.clock.now():%Y%m%d-%H%M%S}"
-    try:
-        await visit.service.snapshots.create(
-            cluster, snapshot_name, indices=form["indices"], repository=form["repository"]
-        )
-    except ShardliftError as error:
-        form.add_error(visit, error, "name", "indices")
-        return render_full_page(visit, await _render_snapshots(visit, cluster, form), status=form.status)
-    return redirect_after_change(visit, f"/clusters/{cluster.id}/snapshots")
-
-
-@router.post("/clusters/{name}/restore")
-@authorize_as(RestoreService.start_restore)
-async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
-    cluster = await visit.load_cluster(name)
-    form = Form(visit.form)
-    try:
-        started = await visit.service.restores.start_restore(
-            cluster,
-            form["snapshot"],
-            into=form["into"],
-            indices=form["chosen"],
-            renaming=parse_rename_template(form["rename"]),
-        )
-    except ShardliftError as error:
-        form.add_error(visit, error, "snapshot", "rename", indices="chosen", cluster="into")
-        return render_full_page(visit, await _render_snapshots(visit, cluster, Form({}), form), status=form.status)
-    if any(iter_restore_problems(asdict(started.report))):  # the notes are not stored, so a redirect would lose them
-        return render_full_page(visit, await _render_snapshots(visit, started.target, Form({}), report=started.report))
-    return redirect_after_change(visit, f"/clusters/{started.target.id}/snapshots")
 
 
 @router.get("/clusters/{name}/rebuild")

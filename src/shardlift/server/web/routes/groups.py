@@ -37,6 +37,7 @@ _DIGITS_MAX = 6
 class GroupCheck:
     image: Image
     clusters: Sequence[GroupMemberCheck] = ()
+    has_started: bool = False
 
 
 async def _load_selected_clusters(visit: Visitor) -> list[Cluster]:
@@ -88,6 +89,8 @@ def _get_check_result(visit: Visitor, operation_id: str) -> GroupCheck:
     result = get_web_job(visit, operation_id).result
     if not isinstance(result, GroupCheck) or not result.clusters:
         raise NotFoundError("this is not a completed group check", remedy="check the group again")
+    if result.has_started:
+        raise NotFoundError("all clusters of this group have been removed, and their upgrades with them")
     return result
 
 
@@ -107,7 +110,7 @@ def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> 
             (group_summary.describe_member_check(member), member.is_ready)
             for member in sorted(result.clusters, key=lambda member: member.is_ready)
         ],
-        ready_count=len(ready),
+        ready_count=len(ready) if visit.can_run_tasks else 0,
         image=result.image,
         job=operation_id,
         gate_labels=LIMITS,
@@ -122,7 +125,7 @@ async def _has_started(visit: Visitor, group_id: str) -> bool:
 
 
 @register_live_route(router, "/groups/{operation_id}")
-@authorize_as(Permission.OPEN_PAGE)
+@authorize_as(Permission.SEE)
 async def show_group(visit: VisitorDep, operation_id: str) -> Response:
     async def render() -> PageContent:
         members = await visit.service.groups.list_members(operation_id, visit.user.project_id)
@@ -131,11 +134,9 @@ async def show_group(visit: VisitorDep, operation_id: str) -> Response:
         )
         return render_content("group_progress.html", summary=summary, rows=list(zip(members, lines, strict=True)))
 
-    return (
-        await serve_live_page(visit, render)
-        if await _has_started(visit, operation_id)
-        else _render_check_page(visit, operation_id, None)
-    )
+    if await _has_started(visit, operation_id):
+        return await serve_live_page(visit, render)
+    return _render_check_page(visit, operation_id, None)
 
 
 @router.post("/groups/{operation_id}")
@@ -156,4 +157,5 @@ async def begin_group(visit: VisitorDep, operation_id: str) -> Response:
     except ShardliftError as error:
         form.add_error(visit, error, *FIELDS)
         return _render_check_page(visit, operation_id, form)
+    result.has_started = True
     return redirect_after_change(visit, f"/groups/{operation_id}")

@@ -4,9 +4,11 @@ import asyncio
 import base64
 import itertools
 import json
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import PurePosixPath
 from typing import Any, cast
 
@@ -27,6 +29,7 @@ from shardlift.server.web.routes.jobs import WebJob, track_job
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.adoption import ClusterNameConflictError
 from shardlift.service.clusters.discovery import add_host_access, build_observed_cluster
+from shardlift.service.clusters.names import convert_to_cluster_name
 from shardlift.service.clusters.url_check import check_cluster_by_url
 from shardlift.service.home.profile import resolve_default_project
 from shardlift.service.service import Service
@@ -44,6 +47,7 @@ _FIELDS = (
 )  # fmt: skip
 _SECRETS = ("password", "token", "client_cert", "sudo_password")
 _DRAFT_TTL_S = 900.0
+_ENTER_AGAIN = "Enter this again. It is kept only for 15 minutes, and only for the same host and user."
 # Upgrades six nodes in about three minutes.
 _TRIAL = Simulation(data_bytes=2**30, indices=6, speed=0.5)
 _TRIAL_IMAGE = "opensearch:2.19.4"
@@ -93,13 +97,20 @@ def _merge_form_with_draft(visit: Visitor) -> Form:
     """
     drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
     previous = drafts.get(visit.csrf) or {}
-    same = all(previous.get(name) == visit.form.get(name) for name in ("url", "user", "compose", "docker_host"))
+    same = _identify_recipient(previous) == _identify_recipient(visit.form)
     restored = {name: previous.get(name, "") for name in _SECRETS if same and f"{name}_kept" in visit.form}
     values = {**visit.form, **{name: secret for name, secret in restored.items() if not visit.form.get(name)}}
     previous.clear()
     drafts.put(visit.csrf, draft := dict(values))
     asyncio.get_running_loop().call_later(_DRAFT_TTL_S, draft.clear)
-    return Form(values)
+    dropped = (name for name in _SECRETS if f"{name}_kept" in visit.form and not values.get(name))
+    return Form(values, dict.fromkeys(dropped, _ENTER_AGAIN))
+
+
+def _identify_recipient(values: Mapping[str, str]) -> tuple[str, ...]:
+    """Return who gets the secrets. A corrected port leads to the same machine."""
+    url = re.sub(r":[0-9]{1,5}(?=[/, ]|$)", "", values.get("url", ""))
+    return url, *(values.get(name, "") for name in ("user", "compose", "docker_host"))
 
 
 def _parse_connection_settings(form: Form) -> Access:
@@ -149,6 +160,8 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     """Check whether the cluster can be upgraded to the latest release, without changing or storing anything."""
     form = _merge_form_with_draft(visit)
     service = visit.service
+    if form.errors:
+        return render_add_cluster_page(visit, replace(form, status=HTTPStatus.BAD_REQUEST))
     if form["compose"]:  # only an adopted project can be checked
         form.values = {**form.values, "name": form["name"] or PurePosixPath(form["compose"]).name or "compose"}
         return render_add_cluster_page(visit, form)
@@ -159,7 +172,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
             members = await engine.fetch_nodes()
             zone = detect_zone_attribute(await engine.fetch_settings(defaults=True), members)
             free = await service.adoption.suggest_unused_name(
-                visit.user.project_id, name, await engine.fetch_cluster_uuid()
+                visit.user.project_id, convert_to_cluster_name(name), await engine.fetch_cluster_uuid()
             )
         cluster = build_observed_cluster(name, members, zone, service.clock.now(), lambda _: "")
         form.values = {**form.values, "name": form["name"] or free}
@@ -192,6 +205,8 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
 async def adopt(visit: VisitorDep) -> Response:
     form = _merge_form_with_draft(visit)
     service = visit.service
+    if form.errors:
+        return render_add_cluster_page(visit, replace(form, status=HTTPStatus.BAD_REQUEST))
     try:
         access = _parse_connection_settings(form)
         if not form["name"]:

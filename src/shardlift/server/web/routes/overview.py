@@ -1,5 +1,6 @@
 """Web UI routes for the cluster list and the wall display."""
 
+from functools import partial
 from urllib.parse import urlencode
 
 from fastapi import APIRouter
@@ -46,6 +47,7 @@ async def show_overview(visit: VisitorDep) -> Response:
             view=view,
             query=query,
             link=build_link,
+            list_releases=partial(state_loader.list_reachable_releases, visit.service),
             filters=FILTERS,
             may_act=visit.can_run_tasks,
             projects=projects,

@@ -34,7 +34,8 @@ async def show_activity(
     query = {"cluster": chosen.id if chosen else "", "who": to_printable(who), "refused": refused}
     audit_filter = AuditFilter((chosen.id, chosen.name) if chosen else (), query["who"], bool(refused))
     records = await service.audit.list(project_id, start=start, limit=_PAGE_SIZE, audit_filter=audit_filter)
-    keys = {key.ak: key.name or key.project for key in await service.keys.list(project_id)}
+    keys = await service.audit.load_revoked_key_names(project_id)
+    keys |= {key.ak: key.name or key.project for key in await service.keys.list(project_id)}
 
     def build_link(**changed: object) -> str:
         return f"/activity?{urlencode({name: value for name, value in {**query, **changed}.items() if value})}"

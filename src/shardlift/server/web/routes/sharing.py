@@ -1,6 +1,7 @@
 """Web UI routes for creating, listing and revoking read-only shared links."""
 
 from collections.abc import Sequence
+from dataclasses import asdict, dataclass
 from urllib.parse import urlencode
 
 from fastapi import APIRouter
@@ -10,20 +11,26 @@ from shardlift.access.permissions import authorize_as
 from shardlift.access.sessions import SessionService
 from shardlift.server.public_url import get_public_url
 from shardlift.server.web.rendering import render_content, render_full_page
-from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change, sanitize_redirect_path
+from shardlift.server.web.results import find_result, redirect_to_result
+from shardlift.server.web.visitors import VisitorDep, redirect_after_change, sanitize_redirect_path
 
 router = APIRouter()
 
 
-async def _render_share_page(
-    visit: Visitor, back: str = "/", new_links: Sequence[str] = (), *, revoked: bool = False
-) -> HTMLResponse:
+@dataclass(frozen=True, slots=True)
+class _SharingResult:
+    back_url: str = "/"
+    new_links: Sequence[str] = ()
+    revoked: bool = False
+
+
+@router.get("/share")
+@authorize_as(SessionService.list_shared_links)
+async def show_shared(visit: VisitorDep) -> HTMLResponse:
     content = render_content(
         "share.html",
-        new_links=new_links,
-        revoked=revoked,
+        **asdict(find_result(visit, _SharingResult) or _SharingResult()),
         links=await visit.service.sessions.list_shared_links(visit.user),
-        back_url=back,
         is_local_only=get_public_url(visit.request)[1],
         user=visit.user,
         now=visit.service.clock.now(),
@@ -31,15 +38,9 @@ async def _render_share_page(
     return render_full_page(visit, content)
 
 
-@router.get("/share")
-@authorize_as(SessionService.list_shared_links)
-async def show_shared(visit: VisitorDep) -> HTMLResponse:
-    return await _render_share_page(visit)
-
-
 @router.post("/share")
 @authorize_as(SessionService.create_link)
-async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
+async def share(visit: VisitorDep, next: str = "/") -> Response:  # noqa: A002  (the name in the URL)
     """Create and show two shared links: one to the current page, and one for a wall display."""
     next_url = sanitize_redirect_path(next)
     base = get_public_url(visit.request)[0]
@@ -48,14 +49,14 @@ async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A0
     for path, is_wall in ((next_url, False), (wall, True)):
         link = await visit.service.sessions.create_link(visit.user.guest, shared=True, wall=is_wall)
         new_links.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
-    return await _render_share_page(visit, next_url, new_links)
+    return redirect_to_result(visit, "/share", _SharingResult(next_url, new_links))
 
 
 @router.post("/share/end")
 @authorize_as(SessionService.revoke_shared_links)
-async def end_sharing(visit: VisitorDep) -> HTMLResponse:
+async def end_sharing(visit: VisitorDep) -> Response:
     await visit.service.sessions.revoke_shared_links(visit.user)
-    return await _render_share_page(visit, revoked=True)
+    return redirect_to_result(visit, "/share", _SharingResult(revoked=True))
 
 
 @router.post("/share/{link_id}/end")

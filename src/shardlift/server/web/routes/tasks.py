@@ -59,6 +59,7 @@ async def build_card_context(service: Service, state: ClusterState) -> dict[str,
         "cli_command": format_cli_equivalent(state),
         "hops": [(hop, state_loader.find_target_image(service, state.cluster, hop.image_id)) for hop in hops],
         "rebuild_plan": await summaries.plan_old_index_rebuild(service, state),
+        "group_id": state.path.group_id if state.path is not None and state.path.group_size > 1 else None,
     }
 
 
@@ -88,6 +89,9 @@ async def show_task(visit: VisitorDep, task_id: str, fails: str = "") -> Respons
         values = await _build_context(visit, task_id, may_act=visit.can_run_tasks)
         state: ClusterState = values["cluster_state"]
         links = await _build_follow_up_links(visit, state) if state.phase in {Phase.DONE, Phase.STOPPED} else []
+        if state.canary_problem is not None and state.waiting_canary and visit.can_run_tasks:
+            number = values["task"].total.index(state.waiting_canary) + 1
+            links = [Button("Show the canary's log", f"/tasks/{task_id}/nodes/{number}")]
         approval = await _build_approval_context(visit, state) if state.phase is Phase.APPROVAL else None
         pending = not state.is_idle and state.failure is None and fails not in state.finished_nodes
         values["failing_node"] = fails if pending and fails in values["task"].total else ""

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskStatus, WaitKind
+from shardlift.model import Image, Plan, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus, Version, WaitKind
 from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.journal import SettingChange
@@ -49,6 +49,14 @@ class HistoryEntry:
     text: str
 
 
+def format_task_title(task: Task, target: Image | None) -> str:
+    """Name a task in its cluster's history. After an earlier attempt, some nodes can be on the target already."""
+    if task.kind is not TaskKind.UPGRADING or target is None:
+        return NOUNS[task.kind].capitalize()
+    oldest = min((Version.parse(node.from_version) for node in task.plan.nodes if node.from_version), default=None)
+    return f"Upgrade to {target.version}" if oldest in {None, target.version} else f"{oldest} to {target.version}"
+
+
 def build_timeline(
     state: ClusterState, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
 ) -> list[HistoryEntry]:
@@ -91,6 +99,8 @@ def build_timeline(
             text("The {} of {} started", noun, as_node_name(interruption.node or "")),
         )
         entries += [started] if interruption.begun_at and started not in entries else []
+        if task.rejected and interruption.kind == FAILURE and interruption.until is None:
+            continue  # the rejection has ended this sub-step
         entries.append(
             HistoryEntry(
                 interruption.at,
@@ -99,15 +109,17 @@ def build_timeline(
             )
         )
     if task.ended_at is not None:
-        succeeded = task.status is TaskStatus.SUCCESS
-        entries.append(
-            HistoryEntry(
-                task.ended_at,
-                SummaryState.OK if succeeded else SummaryState.TROUBLE,
-                f"The {noun} {'finished' if succeeded else 'stopped'}",
-            )
-        )
+        entries.append(HistoryEntry(task.ended_at, *_describe_end(task)))
     return sorted(entries, key=lambda entry: entry.at, reverse=True)
+
+
+def _describe_end(task: Task) -> tuple[SummaryState, str]:
+    noun = NOUNS[task.kind]
+    if task.status is TaskStatus.SUCCESS:
+        return SummaryState.OK, f"The {noun} finished"
+    if task.rejected:
+        return SummaryState.UNKNOWN, f"The {noun} ended, because its canary was rejected"
+    return SummaryState.TROUBLE, f"The {noun} stopped"
 
 
 def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:

@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from markupsafe import Markup, escape
 
 from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import Remedy
+from shardlift.server.web.views.controls import name_controls
 from shardlift.summary.wording import Message, NodeName, Part, Quantity, StructuredText, Time
 
 # A backtick within a word, or after a quotation mark, belongs to a name.
@@ -34,7 +36,7 @@ def _render_part(part: Part) -> str:
         case NodeName(name):
             return Markup('<span class="nb">{}</span>').format(to_printable(name))
         case Message(content):
-            return render_message_html(content)
+            return render_message_html(name_controls(content) if isinstance(content, Remedy) else content)
         case Quantity(content):
             return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(content))))
         case Time(at, form, utc):  # page.js converts it to the user's time zone
