@@ -167,6 +167,7 @@ async def test_web_page_marks_snapshot_of_mixed_cluster(lab: SimulationLab) -> N
     async def render_page() -> str:
         listed = await lab.service.snapshots.list(lab.cluster)
         empty = {"problem": "", "form": Form({}), "restore": Form({}), "notes": (), "restores": (), "restorable": ()}
+        empty |= {"total": len(listed)}
         return str(
             render_content("snapshots.html", cluster=lab.cluster, snapshots=listed, now=lab.clock.now(), **empty)
         )
