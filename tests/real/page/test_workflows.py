@@ -212,7 +212,7 @@ def test_group_upgrade_keeps_order_across_server_restart(site: WebUiServer, cont
     expect(page.locator("tr", has_text="east")).to_contain_text("approval")
     assert (fetch_node_versions(site, "west"), fetch_node_versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
     click_link(page, "Activity")
-    expect(page.locator("tr", has_text="Start an upgrade path")).to_contain_text(["east", "west"])
+    expect(page.locator("tr", has_text="Start the upgrade of a group")).to_contain_text(["east", "west"])
 
 
 def test_maintenance_operations_work_and_appear_in_audit_log(site: WebUiServer, context: BrowserContext) -> None:
