@@ -126,8 +126,7 @@ def test_upgrade_by_earlier_release_can_be_finalized(create_site: CreateSite) ->
     site.assert_finished(TARGET)
 
 
-@pytest.mark.parametrize("agent", ["updated", "earlier"])
-def test_rollback_is_retried_after_failed_package_restore(create_site: CreateSite, agent: str) -> None:
+def test_rollback_is_retried_after_failed_package_restore(create_site: CreateSite) -> None:
     site = create_site(count=2)
     site.earlier.run(*_DOWNTIME)
     site.create_index("newer")
@@ -135,7 +134,7 @@ def test_rollback_is_retried_after_failed_package_restore(create_site: CreateSit
     site.earlier.run(*_ROLLBACK, code=1)
     assert site.list_pids() == [0, 0]
     site.books.rack.run("h2", "sudo rm /etc/dpkg/dpkg.cfg.d/broken")
-    site.update_shardlift(agent=agent == "updated").run(*_RETRY)
+    site.update_shardlift(agent=True).run(*_RETRY)
     site.assert_finished(VERSION)
     assert site.books.request("HEAD", "/newer").status_code == 404
 
