@@ -154,7 +154,7 @@ def test_agent_with_other_protocol_is_refused_before_any_node_stops(create_site:
     operator, pids = site.update_shardlift(agent=False), site.list_pids()
     assert _UPDATE in operator.run("restart", "books", "--watch", code=1)
     assert _UPDATE in operator.run("replace", "books", "h2", "--watch", code=1)
-    assert _UPDATE in operator.run(*_UPGRADE, "--no-canary", "--watch", code=1)
+    assert _UPDATE in operator.run(*_UPGRADE, "--no-canary", "--no-snapshot", "--watch", code=1)
     assert site.list_pids() == pids
 
 
