@@ -2,10 +2,12 @@
 
 import html
 import re
+from dataclasses import replace
 
 import pytest
 
 from shardlift.model import SnapshotState
+from shardlift.simulator.snapshots import register_repository
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link, sign_in_with_token
 
 pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.slow]
@@ -34,11 +36,31 @@ def read_hidden_choices(page):
     return html.unescape(re.findall(r'name="confirmed_for" value="([^"]*)"', page.text)[0])
 
 
+async def list_deletion_targets(browser, url):
+    return re.findall(r'delete\?snapshot=([^"]*)"', (await browser.get(f"{url}/snapshots")).text)
+
+
 async def test_snapshot_is_deleted_only_after_the_question(world, url, owner):
-    await owner.get(f"{url}/snapshots/delete?snapshot=nightly")
+    (target,) = await list_deletion_targets(owner, url)
+    assert (
+        "nightly from the repository shardlift" in (await owner.get(f"{url}/snapshots/delete?snapshot={target}")).text
+    )
     assert await list_names(world) == ["nightly"]
-    await owner.submit_form(f"{url}/snapshots/delete", snapshot="nightly")
+    await owner.submit_form(f"{url}/snapshots/delete", snapshot=target)
     assert await list_names(world) == []
+
+
+async def test_archived_snapshot_is_not_mistaken_for_a_newer_one_with_its_name(world, url, owner):
+    simulated = world.service.backend.simulated.get(world.cluster.id).world
+    archive = {"type": "fs", "settings": {"location": simulated.repository_location, "readonly": "true"}}
+    register_repository(simulated, "archive", archive)
+    register_repository(simulated, "shardlift", {"type": "fs", "settings": {"location": "rotated"}})
+    simulated.snapshots["nightly"] = replace(simulated.archived[archive["settings"]["location"]][0], uuid="newer")
+
+    _, archived = await list_deletion_targets(owner, url)
+    await owner.submit_form(f"{url}/snapshots/delete", snapshot=archived)
+    assert await list_names(world) == ["nightly", "nightly"]
+    assert f'<option value="{archived}">nightly (in archive)' in (await owner.get(f"{url}/snapshots")).text
 
 
 async def test_refused_restore_names_the_fields_of_its_form(url, owner):

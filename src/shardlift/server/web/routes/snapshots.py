@@ -1,6 +1,7 @@
 """Web UI routes for listing, taking, restoring and deleting snapshots."""
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from urllib.parse import urlencode
 
@@ -8,7 +9,7 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from shardlift.access.permissions import Permission, authorize_as
-from shardlift.errors import ShardliftError
+from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
@@ -39,14 +40,22 @@ async def show_snapshots(visit: VisitorDep, name: str) -> Response:
     return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({})))
 
 
-def _list_snapshot_choices(snapshots: Iterable[ObservedSnapshot]) -> list[tuple[str, str]]:
-    """Return the names and labels of the restorable snapshots. Those with a flaw come last."""
-    restorable = [snapshot for snapshot in snapshots if snapshot.state in _RESTORABLE]
+def _list_snapshot_choices(snapshots: Sequence[Snapshot]) -> list[tuple[str, str]]:
+    """Return the references and labels of the restorable snapshots that are shown. Those with a flaw come last."""
+    counts = Counter(entry.observed.name for entry in snapshots)
+    restorable = [entry for entry in snapshots[:_SNAPSHOTS_SHOWN] if entry.observed.state in _RESTORABLE]
     choices = []
-    for snapshot in sorted(restorable, key=lambda snapshot: bool(_describe_flaw(snapshot))):
-        notes = [_describe_flaw(snapshot), f"needs {snapshot.required_version}" if snapshot.required_version else ""]
+    for entry in sorted(restorable, key=lambda entry: bool(_describe_flaw(entry.observed))):
+        snapshot = entry.observed
+        is_ambiguous = counts[snapshot.name] > 1
+        notes = (
+            f"in {snapshot.repository}" if is_ambiguous else "",
+            _describe_flaw(snapshot),
+            f"needs {snapshot.required_version}" if snapshot.required_version else "",
+        )
         note = ", ".join(filter(None, notes))
-        choices.append((snapshot.name, f"{snapshot.name} ({note})" if note else snapshot.name))
+        label = f"{snapshot.name} ({note})" if note else snapshot.name
+        choices.append((entry.id if is_ambiguous else snapshot.name, label))
     return choices
 
 
@@ -91,7 +100,7 @@ async def _render_snapshots(
         restore=restore or Form({}),
         notes=[*iter_restore_problems(asdict(report))] if report else (),
         commands=report.commands if report else (),
-        restorable=_list_snapshot_choices(entry.observed for entry in snapshots[:_SNAPSHOTS_SHOWN]),
+        restorable=_list_snapshot_choices(snapshots),
         targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
         restores=[
             (
@@ -167,8 +176,16 @@ def _describe_safety_snapshot(name: str) -> str:
 @router.get("/clusters/{name}/snapshots/delete")
 @authorize_as(SnapshotService.delete)
 async def ask_to_delete_snapshot(visit: VisitorDep, name: str, snapshot: str = "") -> Response:
-    cluster = await visit.load_cluster(name)
-    return Form({"snapshot": snapshot}).render_page(visit, "delete_snapshot.html", cluster=cluster)
+    """`snapshot` is an ID, because a name can also belong to a snapshot in another repository."""
+    return await _render_deletion_form(visit, await visit.load_cluster(name), Form({"snapshot": snapshot}))
+
+
+async def _render_deletion_form(visit: Visitor, cluster: Cluster, form: Form) -> Response:
+    listing = await visit.service.snapshots.read_listing(cluster)
+    snapshot = next((entry.observed for entry in listing.snapshots if entry.id == form["snapshot"]), None)
+    if snapshot is None:
+        raise NotFoundError(f"{cluster.name} does not list this snapshot", remedy="go back, and reload the snapshots")
+    return form.render_page(visit, "delete_snapshot.html", cluster=cluster, snapshot=snapshot)
 
 
 @router.post("/clusters/{name}/snapshots/delete")
@@ -180,5 +197,5 @@ async def delete_snapshot(visit: VisitorDep, name: str) -> Response:
         await visit.service.snapshots.delete(cluster, form["snapshot"])
     except ShardliftError as error:
         form.add_error(visit, error)
-        return form.render_page(visit, "delete_snapshot.html", cluster=cluster)
+        return await _render_deletion_form(visit, cluster, form)
     return redirect_after_change(visit, f"/clusters/{cluster.id}/snapshots")
