@@ -229,7 +229,7 @@ serve: $(STAMP) ## the API and the runner, in the foreground
 sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds, 6000000 for groups, 7000000 for ways back, 8000000 for restores; add 20000 for lifecycle policies)
 	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
-bench: ## run one benchmark (NAME=moves); docs/benchmarks.md describes them
+bench: ## run one benchmark (NAME=moves); docs/dev/benchmarks.md describes them
 	@$(MAKE) --no-print-directory bench-$(call choose,NAME,$(BENCHMARKS))
 
 # bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")

@@ -1,1 +1,1 @@
-"""Benchmarks. Run one with `make bench`; the results are in docs/benchmarks.md."""
+"""Benchmarks. Run one with `make bench`; the results are in docs/dev/benchmarks.md."""

@@ -1,7 +1,7 @@
 """Measure the bytes copied and the duration of each strategy, compared with scripts of the documented procedures.
 
-All run on the same clusters. Simulated clusters use virtual time, and real ones run on this machine. docs/benchmarks.md
-explains the targets and the columns.
+All run on the same clusters. Simulated clusters use virtual time, and real ones run on this machine.
+docs/dev/benchmarks.md explains the targets and the columns.
 """
 
 import argparse

@@ -125,7 +125,7 @@ def record_single_node(state_dir: Path) -> None:
         adopt_cluster(state_dir, "shop", cluster)
         capture_screen(state_dir, "snapshot create shop")
         capture_screen(state_dir, "upgrade shop --to 3.4 --downtime --no-rehearse --yes --watch")
-        write_sample("single-node.md", "status", capture_screen(state_dir, "status shop"))
+        write_sample("upgrade.md", "status", capture_screen(state_dir, "status shop"))
 
 
 def record_compose(state_dir: Path) -> None:
@@ -157,14 +157,14 @@ def record_elasticsearch(state_dir: Path) -> None:
         cluster = open_enrolled_cluster(rack)
         adopt_cluster(state_dir, "logs", cluster)
         screen = capture_screen(state_dir, f"check logs --to {TARGET}", code=3)
-        write_sample("elasticsearch.md", "discovery", select_paragraphs(screen, "node_finds_cluster"))
+        write_sample("paths.md", "discovery", select_paragraphs(screen, "node_finds_cluster"))
         capture_screen(state_dir, "cluster forget logs")
     with run_temporary_rack(1) as rack:
         os.environ["SHARDLIFT_SSH_CONFIG"] = str(rack.home / "ssh_config")
         create_legacy_node(rack, state_dir)
         capture_screen(state_dir, f"cluster adopt prod {LEGACY_URL} --ssh ops@")
         screen = capture_screen(state_dir, f"check prod --to {TARGET} --downtime", code=3)
-        write_sample("elasticsearch.md", "path", select_paragraphs(screen, "node_can_start", "index_compatible"))
+        write_sample("paths.md", "path", select_paragraphs(screen, "node_can_start", "index_compatible"))
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-# Prometheus alert rules. See docs/monitoring.md for how to respond to each alert.
+# Prometheus alert rules. See docs/production.md for how to respond to each alert.
 # Multiple servers report the same tasks, so the rules use `max by` to fire only once.
 groups:
   - name: shardlift

@@ -39,6 +39,29 @@ def resolve_page(page: str) -> tuple[str, str]:
     return _PATH_PREFIX.sub("", path).removesuffix(".md").replace("CHANGELOG", "changelog"), section
 
 
+def locate_page(known: dict[str, str], page: str) -> str:
+    """Return `page`, or else the place of the only section with that name, such as `hosts#rehearsal` for `rehearsal`.
+
+    Raises NotFoundError if several pages have such a section.
+    """
+    name, section = resolve_page(page)
+    if name in known and (not section or section in _list_anchors(known[name])):
+        return page
+    anchor = section or name
+    places = [
+        f"{other}#{anchor}" for other, text in known.items() if "/" not in other and anchor in _list_anchors(text)
+    ]
+    if len(places) > 1:
+        raise NotFoundError(
+            f"several pages have the section {anchor}", field="page", value=page, remedy=f"use: {', '.join(places)}"
+        )
+    return places[0] if places else page
+
+
+def _list_anchors(text: str) -> list[str]:
+    return [make_heading_anchor(title) for _, _, title in parse_headings(text)]
+
+
 def get_manual_text(known: dict[str, str], page: str) -> str:
     """Return a manual page, or only the section named after `#`. Raises NotFoundError."""
     name, section = resolve_page(page)
@@ -54,7 +77,7 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
         if make_heading_anchor(title) == section:
             end = next((later for later, deep, _ in headings[at + 1 :] if deep <= level), None)
             return "\n".join(text.splitlines()[line:end]).rstrip()
-    sections = ", ".join(make_heading_anchor(title) for _, _, title in headings[1:])
+    sections = ", ".join(_list_anchors(text)[1:])
     raise NotFoundError(
         f"the page {name} has no section {section}", field="page", value=page, remedy=f"use: {sections}"
     )

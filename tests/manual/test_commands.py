@@ -62,4 +62,4 @@ def test_code_blocks_use_only_allowed_languages() -> None:
     """Other tests run the Python blocks. The other non-shell languages are for configuration, not commands."""
     for page in PAGES:
         languages = re.findall(r"^ *```(.*)\n(?s:.*?)^ *```$", page.read_text("utf-8"), re.MULTILINE)
-        assert set(languages) <= {"sh", "yaml", "hcl", "text", *["python"] * (page.name in {"css.md", "emulator.md"})}
+        assert set(languages) <= {"sh", "yaml", "hcl", "text", *["python"] * (page.name == "css.md")}

@@ -289,7 +289,7 @@ class Admission:
                 f"batch_size is {intent.batch_size}, but no two nodes can stop together: {reason}",
                 field="batch_size",
                 value=intent.batch_size,
-                remedy="omit it; see `shardlift docs strategies#batches` for when nodes can form a batch",
+                remedy="omit it; see `shardlift docs tasks#batches` for when nodes can form a batch",
             )
         return Task(
             id=str(uuid.uuid4()),

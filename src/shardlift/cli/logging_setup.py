@@ -21,7 +21,7 @@ _REPEAT_AFTER_S = 300.0
 def configure_logs(*, as_json: bool = False) -> None:
     """Configure logging for this process. Call this once, before anything is logged.
 
-    With `as_json`, each line is a JSON document with the fields described in docs/monitoring.md.
+    With `as_json`, each line is a JSON document with the fields described in docs/production.md.
     """
     # Plain tracebacks. The default ones print local variables, which may be secrets.
     in_json = (structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str))

@@ -95,7 +95,7 @@ class Settings(BaseSettings):
     notify_secret_file: str = Field(
         default="",
         description="file with a secret for signing notifications and the exported audit log; "
-        "see `shardlift docs monitoring`",
+        "see `shardlift docs production#monitoring`",
     )
     notify_mail: str = Field(default="", description="comma-separated email addresses that receive notifications")
     notify_from: str = Field(

@@ -88,7 +88,7 @@ def build_diagnosis(
     """
     steps = sort_steps(_order_by_target(host_steps, results))
     if any(result.decision.way_out is WayOut.SNAPSHOT for result in results):
-        steps.append(DiagnosisStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
+        steps.append(DiagnosisStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs snapshots#restore",)))
     elif steps:
         text = "Repeat the diagnosis until every node is running. One cause can hide another"
         steps.append(DiagnosisStep(StepKind.VERIFY, "", text, (format_diagnose_command(scope.arguments),)))

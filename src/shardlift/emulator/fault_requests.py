@@ -177,7 +177,7 @@ def _validate_request(request: FaultRequest) -> None:
             f"a fault of kind {request.kind} requires {name}",
             field=name,
             value=None,
-            remedy="see `shardlift docs emulator`",
+            remedy="see `shardlift docs css#emulator`",
         )
     for name in sorted(given.keys() - required - optional):
         raise UsageError(

@@ -1,6 +1,6 @@
 """A server with a simulated cluster and fault injection, for testing automation that uses the CSS API.
 
-With pytest, request the `css_emulator` fixture. Otherwise, use `with emulator() as css: ...`. See docs/emulator.md for
+With pytest, request the `css_emulator` fixture. Otherwise, use `with emulator() as css: ...`. See docs/css.md for
 examples of both.
 """
 
@@ -80,7 +80,7 @@ class Emulator:
         self.call("POST", "/api/v1/emulator/reset")
 
     def add_fault(self, kind: str, *, cluster_id: str | None = None, **fields: object) -> str:
-        """Inject a fault and return its ID. See docs/emulator.md for the fault kinds and their fields.
+        """Inject a fault and return its ID. See docs/css.md for the fault kinds and their fields.
 
         Raises UsageError if the fault is invalid.
         """
@@ -158,7 +158,7 @@ def emulator(
 ) -> Iterator[Emulator]:
     """Run a server with a green simulated cluster in a thread, on a free port of 127.0.0.1.
 
-    See docs/emulator.md for the options. The default is three nodes, or two per zone with `strict`. `settings` accepts
+    See docs/css.md for the options. The default is three nodes, or two per zone with `strict`. `settings` accepts
     the fields of `Settings`. Raises ShardliftError if the server fails to start or stop.
     """
     _warn_about_unknown_settings(settings)

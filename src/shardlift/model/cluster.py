@@ -17,7 +17,7 @@ from shardlift.model.verification import Verifications
 
 
 class Strategy(Choice):
-    """How a node's shard copies are handled during its upgrade. See docs/strategies.md."""
+    """How a node's shard copies are handled during its upgrade. See docs/tasks.md."""
 
     DRAIN = "drain"
     IN_PLACE = "in_place"

@@ -25,7 +25,7 @@ class Simulation:
 
 
 class FaultKind(Choice):
-    """The kinds of faults that a test can inject. See docs/emulator.md for their descriptions."""
+    """The kinds of faults that a test can inject. See docs/css.md for their descriptions."""
 
     STEP = "step"
     CALL = "call"

@@ -127,7 +127,7 @@ async def require_deletable(cluster: Cluster, engine: Engine, snapshot: Observed
     if repository.read_only and find_original_repository(cluster.abandoned, repository.name):
         raise RefusedError(
             f"{where} the read-only repository {name}, since a rollback",
-            remedy=advise("`shardlift docs snapshots#after-a-rollback` explains how to free its space"),
+            remedy=advise("`shardlift docs backups#after-a-rollback` explains how to free its space"),
         )
     elsewhere = "delete it through the cluster that writes to that repository"
     if repository.read_only:

@@ -12,7 +12,7 @@ lazy from alembic.util import CommandError
 _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
-# The last schema that has manual steps in docs/updating.md.
+# The last schema that has manual steps in docs/production.md.
 _LAST_REVISION_WITH_STEPS = "0030"
 _log = structlog.get_logger(__name__)
 
@@ -32,7 +32,7 @@ def warn_about_development_build(old_revision: str) -> None:
         _log.warning(
             "update_needs_manual_steps",
             reason="the database is from a build that could lose data in an index rebuild",
-            remedy=f"follow the steps for schema {old_revision} in `shardlift docs updating#steps-for-older-schemas`",
+            remedy=f"follow the steps for schema {old_revision} in `shardlift docs production#steps-for-older-schemas`",
         )
 
 

@@ -39,7 +39,7 @@ def test_python_examples_upgrade_cluster(
 
 
 def test_emulator_docs_list_all_variables_used_in_examples() -> None:
-    printed = (ROOT / "docs" / "emulator.md").read_text("utf-8")
-    shown = set(re.findall(r"CSS_[A-Z]+(?:_ID)?", TEXT))
+    examples, _, printed = TEXT.partition("## Emulator")
+    shown = set(re.findall(r"CSS_[A-Z]+(?:_ID)?", examples))
     assert shown == {"CSS_URL", "CSS_PROJECT_ID", "CSS_CLUSTER_ID", "CSS_AK", "CSS_SK", "CSS_TOKEN"}
     assert all(name in printed for name in shown)

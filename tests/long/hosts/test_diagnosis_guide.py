@@ -30,6 +30,6 @@ def test_steps_in_guide_can_be_pasted(rack, fast_home, monkeypatch, pytestconfig
         assert_documents_on_version(client, "2.19.4")
     excerpt = screen[: screen.index("\n 3. ")]
     if pytestconfig.getoption("--snapshot-update"):
-        write_sample("diagnose.md", "diagnosis", excerpt)
-    assert list_stable_words(excerpt) == list_stable_words(read_sample("diagnose.md", "diagnosis"))
+        write_sample("troubleshooting.md", "diagnosis", excerpt)
+    assert list_stable_words(excerpt) == list_stable_words(read_sample("troubleshooting.md", "diagnosis"))
     assert max(map(len, screen.splitlines())) <= 80

@@ -2,7 +2,7 @@
 
 The selection is model-labelled, and was made before any report was tried. The data and requests are our own. A command
 predicts a report if it names the feature or request that breaks. Known misses are asserted too, so that the figures in
-docs/benchmarks.md stay true.
+docs/dev/benchmarks.md stay true.
 """
 
 import json

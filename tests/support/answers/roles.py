@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 from tests.support.answers.recording import ADMIN, MANAGER, RESTORER, Exchange
 
-# The calls that no printed role allows, grouped by the feature that needs them. Documented in docs/connect.md.
+# The calls that no printed role allows, grouped by the feature that needs them. Documented in docs/clusters.md.
 UNGRANTED_CALLS = {
     "the repository of a local cluster": {"snapshots.build_add_repository_call"},
     "`reindex`": {

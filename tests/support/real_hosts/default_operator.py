@@ -48,7 +48,7 @@ def adopt_with_printed_account(
 
 
 def export_new_api_key(books: BooksCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    ((path, body),) = re.findall(r"(?m)^POST (_security/api_key\S*)\n(.*)", (DOCS / "connect.md").read_text())
+    ((path, body),) = re.findall(r"(?m)^POST (_security/api_key\S*)\n(.*)", (DOCS / "clusters.md").read_text())
     response = books.request("POST", f"/{path}", json.loads(body.replace("CHOOSE-ONE", ACCOUNT[1])))
     monkeypatch.setenv("SHARDLIFT_CLUSTER_API_KEY", response.raise_for_status().text)
 

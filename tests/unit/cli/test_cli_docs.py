@@ -31,3 +31,17 @@ def test_pages_show_no_markers(shardlift) -> None:
     for name in list_operator_pages():
         assert "<!--" not in shardlift("docs", name)[1], name
         assert "<!--" not in shardlift("docs", name, "--json")[1]["text"], name
+
+
+@pytest.mark.parametrize(
+    ("page", "place"), [("rehearsal", "hosts#rehearsal"), ("snapshots#backup-check", "backups#backup-check")]
+)
+def test_section_is_found_without_its_page(shardlift, page: str, place: str) -> None:
+    assert shardlift("docs", page)[:2] == (0, shardlift("docs", place)[1])
+
+
+def test_ambiguous_section_lists_its_pages(shardlift) -> None:
+    code, _, error = shardlift("docs", "permissions")
+
+    assert code == 4
+    assert "backups#permissions, security#permissions" in error

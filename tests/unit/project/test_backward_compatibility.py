@@ -45,6 +45,7 @@ BREAKS = {
 CHANGED_BEHAVIOR = {
     "Python 3.15 is required": "tests/real/test_wheel.py",
     "All parts must have the same version": "tests/unit/server/test_api_revision.py",
+    "The manual has fewer pages": "tests/unit/cli/test_cli_docs.py",
     "Text files must be UTF-8": "tests/unit/engine/test_file_formats.py",
     "Undocumented forms are rejected": "tests/unit/model/test_values_times.py",
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",

@@ -11,7 +11,13 @@ import pytest
 
 from shardlift.admission.checks.check import CLUSTER_FREE
 from shardlift.cli.main import COMMANDS
-from shardlift.manual import get_manual_text, load_manual_pages, make_heading_anchor, parse_headings
+from shardlift.manual import (
+    get_manual_text,
+    load_manual_pages,
+    load_table_of_contents,
+    make_heading_anchor,
+    parse_headings,
+)
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, build_wait_commands
 from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
@@ -113,6 +119,12 @@ def test_every_page_is_listed_for_its_audience():
         assert set((ROOT / directory).glob("*.md")) - linked <= {index}
 
 
+def test_guide_is_short_enough_to_read_through():
+    pages = load_manual_pages()
+    guide = next(iter(load_table_of_contents(pages).values()))
+    assert sum(len(pages[name].split()) for name in guide) < 10_000
+
+
 def test_changelog_links_to_every_advisory():
     linked = re.findall(r"\(docs/advisories/([^)#]+)", (ROOT / "CHANGELOG.md").read_text("utf-8"))
     assert set(linked) == {path.name for path in (ROOT / "docs/advisories").iterdir()}
@@ -121,7 +133,7 @@ def test_changelog_links_to_every_advisory():
 def test_every_strategy_and_sub_step_is_documented():
     steps = [(int(row[0]), row[1]) for row in read_table_rows("docs/how-it-works.md", r"\d+")]
     assert steps == [(step, step.title) for step in SubStep]
-    assert {row[0].strip("`") for row in read_table_rows("docs/strategies.md", "`.*`") if row[2:]} == {
+    assert {row[0].strip("`") for row in read_table_rows("docs/tasks.md", "`.*`") if row[3:]} == {
         "--strategy",
         *Strategy,
     }
@@ -216,7 +228,7 @@ def test_docs_pages_referenced_in_source_exist():
     known, referenced = load_manual_pages(), set()
     for path in (*(ROOT / "src").rglob("*.*"), *(ROOT / "trials").rglob("*.*")):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
-            referenced |= {fragment.split("`")[0] for fragment in path.read_text("utf-8").split("`shardlift docs ")[1:]}
+            referenced |= set(re.findall(r"shardlift docs ([\w/#-]+)", path.read_text("utf-8")))
     assert len(referenced) > 5
     for page in referenced - {"PAGE"}:
         get_manual_text(known, page)

@@ -119,7 +119,7 @@ def test_alert_rules_use_only_existing_task_states() -> None:
 
 
 def test_monitoring_guide_documents_every_alert() -> None:
-    guide = (ROOT / "docs/monitoring.md").read_text("utf-8")
+    guide = (ROOT / "docs/production.md").read_text("utf-8")
     alerts = [line.split()[-1] for line in RULES.read_text("utf-8").splitlines() if "- alert:" in line]
     assert len(alerts) == 9
     assert all(f"`{alert}`" in guide for alert in alerts)

@@ -121,7 +121,7 @@ async def test_openapi_document_is_compatible_with_swagger_ui(document: dict[str
 
 async def test_endpoints_mentioned_in_manual_exist(document: dict[str, Any]) -> None:
     pages = (Path(__file__).parents[3] / "docs").glob("*.md")
-    text = "".join(page.read_text("utf-8") for page in pages if page.name != "emulator.md")  # has extra endpoints
+    text = "".join(page.read_text("utf-8").partition("## Emulator")[0] for page in pages)  # it has extra endpoints
     text = re.sub(r'\bapi "?(?=clusters/|tasks/)', "/api/v1/", text).replace("/emulated/", "/{cluster}/")
     named = set(re.findall(r"/api/v1(?:/[\w${}.-]+)*", text)) - {"/api/v1", "/api/v1/$1"}
     assert len(named) > 8

@@ -9,12 +9,12 @@ import typer
 
 from shardlift.cli.display.manual import print_manual_page, print_table_of_contents
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json
-from shardlift.manual import get_manual_text, load_manual_pages, load_table_of_contents, parse_title
+from shardlift.manual import get_manual_text, load_manual_pages, load_table_of_contents, locate_page, parse_title
 
 
 def docs(
     page: Annotated[
-        str | None, typer.Argument(help="Page or section, such as `production#backup-and-restore`.")
+        str | None, typer.Argument(help="Page or section, such as `upgrade`, `rehearsal` or `control#gates`.")
     ] = None,
     *,
     as_json: AsJson = False,
@@ -27,7 +27,7 @@ def docs(
         else:
             print_table_of_contents(load_table_of_contents(pages), make_stdout_console())
         return
-    text = get_manual_text(pages, page)
+    text = get_manual_text(pages, locate_page(pages, page))
     if as_json:
         print_json({"page": page, "text": text})
     elif (console := make_stdout_console()).is_terminal:

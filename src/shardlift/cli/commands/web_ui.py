@@ -40,4 +40,4 @@ def open_page(
     elif not share:
         print_notice("open this link in a browser within ten minutes; it can be used only once")
     elif link.get("only_here"):
-        print_notice("this link only works on the server itself; see `shardlift docs web-ui#remote-access`")
+        print_notice("this link only works on the server itself; see `shardlift docs production#remote-access`")

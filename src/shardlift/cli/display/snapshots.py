@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from shardlift.cli.connection import responses as api
 
-UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
+UPGRADE_DOCS = "shardlift docs backups#during-an-upgrade"
 _POLL_INTERVAL_FIRST_S = 0.25
 _POLL_INTERVAL_LAST_S = 5.0
 _STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
@@ -35,9 +35,9 @@ def start_snapshot(
     body = {"name": name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}", **fields}
     snapshot: api.SnapshotDocument = client.post("clusters", cluster, "snapshots", body=body)
     if skipped := snapshot.get("skipped"):
-        print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
+        print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs backups#permissions`")
     if error := snapshot["verification_error"]:
-        print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
+        print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs backups#verification`")
     return snapshot
 
 
@@ -79,7 +79,7 @@ def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console:
     elif _has_failed_verification(snapshot):
         output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
         output.text("Its repository failed verification, and has not passed since:")
-        output.command("shardlift docs snapshots#verification")
+        output.command("shardlift docs backups#verification")
     elif state == SnapshotState.RUNNING:
         output.add_headline("running", f"Taking the snapshot {name} of {indices}, in {where}.")
         output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))

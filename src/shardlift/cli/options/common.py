@@ -37,7 +37,7 @@ Downtime = Annotated[
 ]
 HostCommand = Annotated[
     str | None,
-    typer.Option(help="Script that manages the nodes of an adopted cluster. See `shardlift docs hosts`."),
+    typer.Option(help="Script that manages an adopted cluster's nodes. See `shardlift docs hosts#host-commands`."),
 ]
 Repository = Annotated[
     str, typer.Option(metavar="NAME", help="Snapshot repository to use, now and later. Needed only if it is ambiguous.")

@@ -106,7 +106,7 @@ class IndexLoader:
                 "To register one, see `shardlift docs snapshots#repositories`"
             )
         if repository.unsafe:
-            return f"new snapshots in {repository.name} are unsafe. See `shardlift docs snapshots#after-a-rollback`"
+            return f"new snapshots in {repository.name} are unsafe. See `shardlift docs backups#after-a-rollback`"
         if repository.problem:
             return f"the cluster cannot read the repository {repository.name}: {repository.problem}"
         return await self._register_repository(repository.name)

@@ -14,7 +14,7 @@ def describe_unrotated(repository: UnrotatedRepository) -> str:
 
 def advise_unrotated(cluster: str, history: AbandonedHistory) -> Remedy:
     return advise(
-        "fix the cause, or move your backups to a path that ends in {} (`shardlift docs snapshots#after-a-rollback`); "
+        "fix the cause, or move your backups to a path that ends in {} (`shardlift docs backups#after-a-rollback`); "
         "then run `shardlift snapshot rotate {}`",
         history.directory,
         cluster,

@@ -124,7 +124,7 @@ def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents
         remedy = (
             f"restore the feature state {SECURITY_FEATURE}"
             if SECURITY_FEATURE in contents.feature_states
-            else "see `shardlift docs restore#users-and-roles`"
+            else "see `shardlift docs backups#users-and-roles`"
         )
     return UsageError(f"{wanted} matches {problem}", field="indices", value=wanted, remedy=remedy)
 

@@ -34,7 +34,7 @@ def checks_backups_now(rule_input: RuleInput) -> bool:
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
-    `shardlift docs snapshots#backup-check` explains which snapshots count. A mounted index also needs the snapshot that
+    `shardlift docs backups#backup-check` explains which snapshots count. A mounted index also needs the snapshot that
     it is mounted from. The rule warns if an index's latest snapshot is older than two days or is missing shards. It
     also warns about each repository that is broken, slow or unsafe after a rollback, or whose last verification could
     not run. If the cluster is partly upgraded, it warns about snapshots that only the new version can restore. With

@@ -36,7 +36,7 @@ def no_deprecated_requests(rule_input: RuleInput) -> Iterator[Finding]:
 
     The rule needs host access. It blocks for requests with a mapping type (`_type`) if the target rejects those. It
     warns about other messages, and if a log is disabled, unreadable or incomplete. It lists each distinct message with
-    its last time and clients. See `shardlift docs changes#deprecated-requests`.
+    its last time and clients. See `shardlift docs compare#deprecated-requests`.
     """
     logs = rule_input.deprecation_logs
     uses = list(merge_uses(use for log in logs.values() for use in log.uses))

@@ -257,7 +257,8 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
 
     This finds an incompatible mapping or index while all nodes are still running. The rule warns if the rehearsal is
     inconclusive, and if the start takes longer than the unit allows. Even without a rehearsal, one warning lists the
-    configuration edits that Shardlift will make, and a file that it cannot edit blocks. See `shardlift docs rehearsal`.
+    configuration edits that Shardlift will make, and a file that it cannot edit blocks.
+    See `shardlift docs hosts#rehearsal`.
     """
     yield from report_untranslatable_files(rule_input)
     yield from report_configuration_edits(rule_input)

@@ -24,7 +24,7 @@ def node_restarts(rule_input: RuleInput) -> Iterator[Finding]:
 
     This finds a misspelled setting, an unreadable keystore or an invalid index setting while all nodes are still
     running. The rule only warns if the rehearsal is inconclusive, or if the real start may end differently. A node that
-    is down is not rehearsed. See `shardlift docs rehearsal#restart-rehearsal`.
+    is down is not rehearsed. See `shardlift docs hosts#restart-rehearsal`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:

@@ -1,6 +1,6 @@
 """Restrictions of the real CSS service, which Shardlift enforces only in `shardlift emulate --strict`.
 
-They are taken from the CSS user guide and API reference, and are listed in docs/emulator.md.
+They are taken from the CSS user guide and API reference, and are listed in docs/css.md.
 """
 
 from collections import Counter

@@ -206,7 +206,7 @@ async def _start_upgrade(request: Request, caller: ClusterCaller, sequential: Up
         reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
     await caller.service.upgrade(sequential, caller.project_id, deadline=deadline)
     if reason:
-        remedy = "see `shardlift docs strategies#batches` for when nodes can form a batch"
+        remedy = "see `shardlift docs tasks#batches` for when nodes can form a batch"
         _log.warning("no_batches", cluster=caller.cluster.name, reason=reason, remedy=remedy)
 
 
