@@ -29,6 +29,7 @@ _RESPONSES = {
     "version": f"digest\t{compute_agent_digest()}\n",
     "installed": _INSTALLED,
     "inspect": f"{_INSTALLED}home\t/usr/share/opensearch\nconfig\t/etc/opensearch\njava_version\t21\nsource\tanswers\n",
+    "changed-files": "total\t0\ntrust_store\tunchanged\n",
     "read": "cluster.name: books\n",
     "rehearse": "starts\tyes\n",
 }
@@ -39,7 +40,8 @@ def get_host_address(number: int) -> str:
 
 
 async def handle_command(process: asyncssh.SSHServerProcess[str]) -> None:
-    verb = (process.command or "").partition("shardlift-host ")[2].split()[0]
+    """Answer a call of the agent. Any other command, such as the search for missing programs, prints nothing."""
+    verb = (process.command or "").partition("shardlift-host ")[2].partition(" ")[0]
     await asyncio.sleep(_DURATIONS_S.get(verb, 0))
     process.stdout.write(_RESPONSES.get(verb, ""))
     process.exit(0)
