@@ -80,7 +80,7 @@ def test_original_stays_if_the_copy_turns_red_while_a_snapshot_delays_the_swap(t
     location = str(twins.new.find_repository_dir().with_name("slow"))
     repository = {"type": "fs", "settings": {"location": location, "max_snapshot_bytes_per_sec": "700b"}}
     twins.new.apply([("PUT", "_snapshot/slow", repository), ("PUT", "_snapshot/slow/running", {"indices": OLD})])
-    process = twins.start_reindex()
+    process = twins.start_reindex("--no-snapshot")  # which would wait for the running one before it copies
     wait_for_all_documents(twins)
     poll_until(lambda: twins.new.send("GET", f"{NEW}/_mapping")[1], lambda mapping: "'swapping': True" in str(mapping))
 

@@ -27,6 +27,8 @@ from tests.support.real_hosts.upgrades import (
 )
 
 _HOUR_S = 3600
+# The fake engine has no repository.
+_UPGRADE = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--no-snapshot", "--json")
 _DROP_IN = "/etc/systemd/system/opensearch.service.d/only-old.conf"
 _ONLY_OLD = f"""
 sudo mkdir -p /etc/systemd/system/opensearch.service.d
@@ -71,8 +73,7 @@ async def test_node_that_fails_to_start_is_reverted_to_old_version(
     try:
         server.start()
         adopt_over_ssh(books, fast_home)
-        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task_id = json.loads(run_cli_command(fast_home, *_UPGRADE))["task_id"]
         task = await approve_and_wait(fast_home, server, task_id)
         first = task["steps"][0]["node"]
         assert f"{first} was reverted to opensearch:2.19.4" in task["fail_message"]
@@ -124,8 +125,7 @@ async def test_upgrade_survives_power_loss_network_loss_and_clock_skew(
         assert [
             (finding["subject"], finding["evidence"]) for finding in findings if "clock" in finding["reason"]
         ] == wording
-        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task_id = json.loads(run_cli_command(fast_home, *_UPGRADE))["task_id"]
         async with asyncio.timeout(UPGRADE_TIMEOUT_S):
             while faults:
                 task = await asyncio.to_thread(fetch_task_from_server, fast_home, task_id)
@@ -158,8 +158,7 @@ async def test_upgrade_tolerates_external_starts_but_not_config_rewrites(
     try:
         server.start()
         adopt_over_ssh(books, fast_home)
-        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task_id = json.loads(run_cli_command(fast_home, *_UPGRADE))["task_id"]
         task = await approve_and_wait(fast_home, server, task_id)
         assert "another program has changed /etc/opensearch/opensearch.yml" in json.dumps(task), task["fail_message"]
         assert fetch_node_versions(books) == ["2.19.4"] * len(HOSTS)
@@ -188,8 +187,7 @@ async def test_operator_can_finish_node_manually_after_server_crash(
     try:
         server.start()
         adopt_over_ssh(books, fast_home)
-        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task_id = json.loads(run_cli_command(fast_home, *_UPGRADE))["task_id"]
         await asyncio.to_thread(server.process.wait, UPGRADE_TIMEOUT_S)
         (name,) = {*HOSTS} - {node for _, node, _ in json.loads(await asyncio.to_thread(points.read_text))}
         unit_text = rack.run(name, "sudo systemctl start opensearch; systemctl cat opensearch")

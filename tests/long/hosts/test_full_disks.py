@@ -37,7 +37,7 @@ def test_abort_after_full_disk_during_dpkg_leaves_node_that_starts(rack: Rack, f
     with open_fake_sweep(disk, "deb", 3, fast_home) as sweep:
         before = digest_files(sweep)
         disk.start_operation("upgrade")
-        code, output = sweep.run_once(*UPGRADE, "--no-rehearse", "--until", "approval")
+        code, output = sweep.run_once(*UPGRADE, "--no-rehearse", "--no-snapshot", "--until", "approval")
         assert code == 1
         disk.repair(output)
         sweep.run_once("task", "abort", "books")

@@ -165,8 +165,8 @@ class Twins:
         result.warned = {name for subject in subjects for name in subject.replace(" and ", ", ").split(", ")}
         return advice
 
-    def start_reindex(self) -> ShardliftProcess:
-        return self._start("reindex", "twin", "--for", self.target, "--yes", "--json")
+    def start_reindex(self, *options: str) -> ShardliftProcess:
+        return self._start("reindex", "twin", "--for", self.target, "--yes", "--json", *options)
 
     def _start(self, *words: str) -> ShardliftProcess:
         output, errors = self.home.with_name("output"), self.home.with_name("errors")
