@@ -21,6 +21,7 @@ from shardlift.summary.rebuild_summary import iter_warning_steps, list_renames
 from shardlift.summary.recovery_options import describe_missing_sources
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
+    as_advice,
     as_message,
     format_count,
     format_engine_version,
@@ -113,7 +114,7 @@ def _is_due_before_approval(finding: Finding, task: Task) -> bool:
 def _build_step(finding: Finding, advice: str) -> Step:
     commands = tuple(line for line in finding.commands if line in advice)
     title = as_message(to_sentence(finding.reason).removesuffix("."))
-    return Step(title, as_message(to_sentence(advice)), rule=finding.rule, commands=commands)
+    return Step(title, as_advice(advice), rule=finding.rule, commands=commands)
 
 
 # What has changed

@@ -9,7 +9,7 @@ from shardlift.admission.checks.reports import CheckReport
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
 from shardlift.messages.quoting import command
-from shardlift.messages.remedy import advise
+from shardlift.messages.remedy import advise, read_remedy
 from shardlift.model import Cluster, Finding, Image, Severity
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
@@ -22,6 +22,7 @@ from shardlift.summary.estimates import DOWNTIME, describe_end_of_life, estimate
 from shardlift.summary.facts import describe_last_snapshot
 from shardlift.summary.recovery_options import describe_recovery_options
 from shardlift.summary.wording import (
+    as_advice,
     as_message,
     format_count,
     format_engine_version,
@@ -294,9 +295,9 @@ def _format_finding_title(cluster: Cluster, finding: FindingDict) -> str:
 def _build_finding_step(cluster: Cluster, finding: FindingDict, image: str) -> Step:
     commands = tuple(finding["commands"])
     request = finding["remedy"] if commands == (finding["remedy"],) else ""
-    remedy = "To fix it, send this request:" if request else to_sentence(finding["remedy"])
+    remedy = "To fix it, send this request:" if request else as_advice(read_remedy(finding))
     listed = "; ".join(finding.get("details", ())[:_DETAILS_SHOWN])
-    detail = as_message(f"Evidence: {finding['evidence']}{listed and f': {listed}'}. {remedy}")
+    detail = join_text((as_message(f"Evidence: {finding['evidence']}{listed and f': {listed}'}."), remedy))
     action = (
         _find_remedy_action(cluster, finding, image) if cluster.id else None
     )  # a cluster that was checked by URL has no ID

@@ -36,6 +36,7 @@ from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import explain_automatic_rollback, format_rollback_data_size
 from shardlift.summary.wording import (
     NOUNS,
+    as_advice,
     as_message,
     as_node_name,
     format_count,
@@ -348,8 +349,8 @@ def create_finding_step(finding: Mapping[str, Any], *, with_evidence: bool = Fal
     """Build an operator step from a stored finding."""
     title = as_message(f"{finding['subject']}: {finding['reason']}")
     remedy = read_remedy(finding)
-    evidence = f"Evidence: {finding['evidence'].rstrip('.')}. " if with_evidence and finding.get("evidence") else ""
-    return Step(title, as_message(evidence + to_sentence(remedy)), commands=remedy.commands)
+    evidence = f"Evidence: {finding['evidence'].rstrip('.')}." if with_evidence and finding.get("evidence") else ""
+    return Step(title, join_text((as_message(evidence), as_advice(remedy))), commands=remedy.commands)
 
 
 def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:

@@ -32,6 +32,7 @@ from shardlift.model.comparison import (
 from shardlift.model.job import Job
 from shardlift.summary.data import Fact, Step, Summary, SummaryState
 from shardlift.summary.wording import (
+    as_advice,
     as_message,
     as_node_name,
     format_count,
@@ -65,7 +66,7 @@ def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
         return Summary(
             SummaryState.UNKNOWN,
             headline,
-            as_message(f"{to_sentence(error.message)} {to_sentence(error.remedy or 'try again')}"),
+            join_text((as_message(to_sentence(error.message)), as_advice(error.remedy or "try again"))),
         )
     counts = (operation.done_queries, "queries"), (operation.done_documents, "documents")
     done = next((f": {number:,} {unit}" for number, unit in counts if number), "")

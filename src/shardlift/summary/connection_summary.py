@@ -6,6 +6,7 @@ from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_conn
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.data import ActionKind, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.wording import (
+    as_advice,
     as_message,
     format_node_list,
     format_nodes_with_verb,
@@ -51,9 +52,7 @@ def summarize_connection_problem(cluster_state: ClusterState) -> Summary | None:
     actions = (
         (SummaryAction(ActionKind.ADOPT_AGAIN, "Adopt again", main=True, cluster_id=cluster.id),) if adopts else ()
     )
-    steps = [
-        Step(_STEP_TITLES[problem], as_message(to_sentence(remedy)), actions=actions, commands=get_commands(remedy))
-    ]
+    steps = [Step(_STEP_TITLES[problem], as_advice(remedy), actions=actions, commands=get_commands(remedy))]
     if problem is ConnectionProblem.CREDENTIALS:
         steps.append(
             Step(

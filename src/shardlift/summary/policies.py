@@ -12,7 +12,7 @@ from shardlift.planning.policy_findings import PIN_RULE
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.cluster_summary import create_finding_step
 from shardlift.summary.data import ActionKind, Step, Summary
-from shardlift.summary.wording import as_message, format_rounded_duration, join_text, text, to_sentence
+from shardlift.summary.wording import as_advice, format_rounded_duration, join_text, text
 
 
 def add_idle_policies(summary: Summary, cluster_state: ClusterState) -> Summary:
@@ -55,6 +55,4 @@ def iter_policy_steps(task: Task) -> Iterator[Step]:
     for row in task.steps:
         if isinstance(errors := row.evidence.get(POLICY_ERRORS), list):
             for advice in iter_policy_remedies([PolicyError(**error) for error in errors]):
-                yield Step(
-                    "Repair the lifecycle policy", as_message(to_sentence(advice)), commands=get_commands(advice)
-                )
+                yield Step("Repair the lifecycle policy", as_advice(advice), commands=get_commands(advice))

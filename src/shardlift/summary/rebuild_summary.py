@@ -13,7 +13,15 @@ from shardlift.model.reindexing import RebuildResult
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Changes, Fact, Step, Summary, SummaryAction
 from shardlift.summary.facts import build_action_required_fact
-from shardlift.summary.wording import as_message, format_count, format_time_phrase, join_text, text, to_sentence
+from shardlift.summary.wording import (
+    as_advice,
+    as_message,
+    format_count,
+    format_time_phrase,
+    join_text,
+    text,
+    to_sentence,
+)
 
 
 def describe_rebuild_progress(job: Job) -> str:
@@ -98,10 +106,8 @@ def _iter_failure_steps(job: Job, cluster_state: ClusterState) -> Iterator[Step]
         yield Step(text("The last rebuild was stopped {}", when), "Repeat it to rebuild the remaining indices.")
     elif job.error is not None:
         error = deserialize_error(job.error)
-        advice = join_text((to_sentence(error.message), to_sentence(error.remedy) if error.remedy else ""))
-        yield Step(
-            text("The last rebuild failed {}", when), as_message(advice), commands=get_commands(error.remedy or "")
-        )
+        advice = join_text((as_message(to_sentence(error.message)), as_advice(error.remedy) if error.remedy else ""))
+        yield Step(text("The last rebuild failed {}", when), advice, commands=get_commands(error.remedy or ""))
 
 
 def iter_warning_steps(results: Sequence[RebuildResult]) -> Iterator[Step]:

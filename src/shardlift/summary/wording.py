@@ -10,6 +10,7 @@ from typing import Self
 from shardlift.messages import formatting
 from shardlift.messages.destructive_advice import add_warnings, strip_warnings
 from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import Remedy, get_commands
 from shardlift.model import EngineKind, TaskKind
 
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
@@ -97,6 +98,11 @@ def _get_parts(value: object) -> tuple[Part, ...]:
 
 def as_message(content: str) -> StructuredText:
     return StructuredText(Message(content))
+
+
+def as_advice(remedy: str) -> StructuredText:
+    """Return a remedy as a sentence. Unlike in a quoted error, each interface may name its own controls in it."""
+    return as_message(Remedy(to_sentence(remedy), get_commands(remedy)))
 
 
 def to_sentence(words: str) -> str:

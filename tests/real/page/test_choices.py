@@ -101,3 +101,22 @@ def test_index_is_replaced_and_its_snapshot_deleted_on_a_phone(site: WebUiServer
     page.get_by_role("link", name="Delete first").click()
     click_button(page, "Delete the snapshot")
     expect(page.locator("#snapshots tbody tr")).to_have_count(2)
+
+
+def test_refused_plans_name_no_bare_option(site: WebUiServer, context: BrowserContext) -> None:
+    site.add_cluster("shop", "opensearch:2.19.4", 1, {"speed": 2000})
+    page = site.sign_in(context, "/clusters/shop/upgrade?image=opensearch:3.4.0")
+    expect_headline(page, "cannot be upgraded")
+    expect(page.locator("#state")).not_to_contain_text("--")
+
+    page.goto(f"{site.url}/clusters/shop/nodes/restart")
+    page.locator("form[action$='/checks']").evaluate("form => form.requestSubmit()")
+    expect_headline(page, "cannot restart")
+    expect(page.locator("#state")).not_to_contain_text("--")
+
+
+def test_failed_hop_is_labeled_as_failed(site: WebUiServer, context: BrowserContext) -> None:
+    site.add_cluster("mail", "elasticsearch:7.17.28", 3, {"speed": 2000})
+    site.call_api("POST", "faults", {"cluster": "mail", "kind": "step", "order": 10})
+    site.call_api("POST", "clusters/mail/route", {"image": "elasticsearch:9.2.8"})
+    expect(site.sign_in(context, "/clusters/mail").locator("#stages li.is-bad small")).to_have_text("failed")

@@ -4,12 +4,15 @@ import html
 import re
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from shardlift.access.sessions import Role, SessionUser
+from shardlift.errors import RefusedError
 from shardlift.model import TaskStatus
 from shardlift.model.requests import UpgradeRequest
+from shardlift.server.web.forms import Form
 from shardlift.server.web.views.history import format_task_title
 from shardlift.service.clusters.names import convert_to_cluster_name, validate_adopted_cluster_name
 from shardlift.store.keys import hash_token
@@ -105,6 +108,20 @@ async def test_rejection_is_not_recorded_as_a_failure(world):
     await world.store_task(status=TaskStatus.FAILED, ended_at=START, rejected=True, aborting=True)
     browser = await sign_in_with_token(world.api, world.credentials.token)
     assert "canary rejected" in await read(browser, f"/clusters/{world.cluster.id}")
+
+
+async def test_cluster_and_snapshots_link_to_each_other_during_a_task(world):
+    task = await world.store_task()
+    browser = await sign_in_with_token(world.api, world.credentials.token)
+    snapshots = f"/clusters/{world.cluster.id}/snapshots"
+    assert f'href="{snapshots}"' in await read(browser, f"/clusters/{world.cluster.id}")
+    assert f'href="/tasks/{task.id}"' in await read(browser, snapshots)
+
+
+async def test_form_error_does_not_capitalize_a_name():
+    form = Form({})
+    form.add_error(SimpleNamespace(request=SimpleNamespace(scope={})), RefusedError("nightly was taken on 3.4.0"))
+    assert "nightly was" in form.problem
 
 
 async def test_reload_after_sharing_creates_no_further_link(world):

@@ -6,6 +6,8 @@ import pytest
 
 from shardlift.messages.remedy import Remedy
 from shardlift.server.web.views.controls import LABELS, name_controls
+from shardlift.summary.cluster_summary import create_finding_step
+from tests.support.clusters.summaries import render_plain_text
 from tests.support.remedies.sources import ROOT, collect_source_strings
 
 # These modules write scripts, or serve only commands that the web UI does not have.
@@ -64,3 +66,11 @@ def test_no_message_keeps_a_bare_option():
             if _OPTIONS.intersection(re.findall(r"(?<![\w-])--[a-z][a-z-]+", prose)):
                 bare.append((str(path), string.text))
     assert [entry for entry in bare if not entry[0].startswith(_NOT_ON_A_PAGE)] == []
+
+
+def test_step_names_the_control_in_its_remedy_but_not_in_its_evidence():
+    finding = {"subject": "shop", "reason": "too small", "evidence": "it ran with --user", "remedy": "use --downtime"}
+
+    step = create_finding_step(finding, with_evidence=True)
+
+    assert render_plain_text(step.text) == "Evidence: it ran with --user. Select “Full-cluster restart”."

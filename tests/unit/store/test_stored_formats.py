@@ -1,7 +1,8 @@
-"""Tests for the stored formats that migrations 0033 and 0034 convert, and that no recorded state directory contains."""
+"""Tests for the stored formats that migrations convert, and that the tests of whole state directories do not cover."""
 
 import json
 import sqlite3
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
@@ -128,6 +129,16 @@ async def test_route_beside_jobs_becomes_a_job_with_a_hidden_host_command(fast_h
     assert job.request.policy.host_command == ("/bin/deploy", "***")
     assert job.images == ("image",)
     assert job.request.snapshot
+
+
+async def test_jobs_learn_the_size_of_their_group(fast_home: Path) -> None:
+    with edit_recorded_database(fast_home) as database:
+        groups = dict(database.execute("SELECT id, group_id FROM job WHERE kind = 'UPGRADE'"))
+    members = Counter(filter(None, groups.values()))
+    async with open_home_service(Settings(home=fast_home)) as service:
+        sizes = {job_id: (await JobStore(service.store.database).get(job_id)).group_size for job_id in groups}
+    assert sizes == {job_id: members.get(group_id, 1) for job_id, group_id in groups.items()}
+    assert 2 in sizes.values()
 
 
 async def test_only_outdated_sessions_are_deleted(fast_home: Path) -> None:

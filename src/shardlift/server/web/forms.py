@@ -56,6 +56,8 @@ class Form:
             and not rest.startswith(str(error.value))
         ):
             message = f"it {rest}"
+        if not name:
+            message = f"Error: {message}"  # it may start with a name, which must not be capitalized
         advice = to_sentence(name_controls(str(remedy), get_commands(error.remedy))) if remedy else ""
         markup = render_message_html(f"{to_sentence(message)} {advice}".strip())
         if name:

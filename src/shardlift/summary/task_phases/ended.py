@@ -33,6 +33,7 @@ from shardlift.summary.task_phases.summarizer import TaskSummarizer
 from shardlift.summary.task_phases.waiting import describe_closed_gate
 from shardlift.summary.undo_summary import summarize_undone_upgrade
 from shardlift.summary.wording import (
+    as_advice,
     as_message,
     as_node_name,
     format_bytes,
@@ -132,7 +133,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         error = (
             "" if get_short_failure_cause(row) == get_full_failure_cause(row) else error
         )  # a short cause is already in the headline
-        advice = as_message(" ".join(map(to_sentence, filter(None, (error, remedy)))))
+        advice = join_text((as_message(to_sentence(error)) if error else "", as_advice(remedy) if remedy else ""))
         title = "Review the failure" if "fix the cause" in advice.lower() else "Fix the cause"
         return tuple(steps) or (Step(title, advice, commands=read_remedy(row.evidence).commands),)
 
