@@ -54,8 +54,11 @@ def create_index(site: RestoreTestCluster, name: str, filters: dict[str, str], r
 
 
 def take_snapshots(site: RestoreTestCluster) -> None:
-    """Take one snapshot with Shardlift, which saves the filters, and one without."""
-    site.run("snapshot", "create", "shop", "--name", "saved")
+    """Take one snapshot with Shardlift, which saves the filters, and one without.
+
+    The second could be another cluster's, so later safety snapshots need the stored choice of the repository.
+    """
+    site.run("snapshot", "create", "shop", "--name", "saved", "--repository", "backups")
     site.app.request_as_admin("PUT _snapshot/backups/external?wait_for_completion=true")
 
 
