@@ -100,8 +100,8 @@ async def create_index(cluster: ManagedCluster, name: str, mappings: object, *do
 
 async def create_indices(cluster: ManagedCluster) -> None:
     await create_index(cluster, "orders", ORDERS, ORDER)
-    # After these changes, a correct copy has more values in one field than the original, and fewer in another.
-    note = KEYWORD | {"ignore_above": 3, "fields": {"whole": KEYWORD}}
+    # After this change, a correct copy has more values than the original. One with fewer is refused (test_twins.py).
+    note = KEYWORD | {"fields": {"whole": KEYWORD}}
     await cluster.request_engine("PUT", "/orders/_mapping/doc", {"properties": {"note": note}})
     fields = {f"date-{number}": {"type": "date", "format": row[0]} for number, row in enumerate(EXACT)}
     await create_index(
