@@ -130,7 +130,7 @@ async def verify_quorum_and_plugin_remedies(managed: ManagedCluster, wording) ->
 
 
 async def verify_running_snapshot_remedy(managed: ManagedCluster, wording) -> None:
-    """Verify that waiting clears the finding about a running snapshot.
+    """Verify that a running snapshot only causes a warning, which ends with it.
 
     The snapshot is throttled so that it is still running during the check.
     """
@@ -139,12 +139,15 @@ async def verify_running_snapshot_remedy(managed: ManagedCluster, wording) -> No
     repository = {"location": directory, "max_snapshot_bytes_per_sec": "150kb"}
     await managed.request_engine("PUT", "/_snapshot/backups", {"type": "fs", "settings": repository})
     await managed.request_engine("PUT", "/_snapshot/backups/one")
-    (finding,) = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"no_running_snapshot"})
+    report = await managed.check_upgrade(_TARGET, _DRAIN)
+    (finding,) = (finding for finding in report.findings if finding.rule == "no_running_snapshot")
+    assert not report.blocking
     assert finding.remedy == wording(name="running snapshot")
     await managed.poll_until(
         lambda: managed.request_engine("GET", "/_snapshot/_status"), lambda seen: not seen["snapshots"]
     )
-    await managed.assert_check_passes(_TARGET, _DRAIN)
+    report = await managed.check_upgrade(_TARGET, _DRAIN)
+    assert "no_running_snapshot" not in {finding.rule for finding in report.findings}
     *_, (method, path, _) = parse_remedy_options(next(searchable_snapshots(WARNS["searchable_snapshots"])).remedy)[
         0
     ].requests
