@@ -52,7 +52,7 @@ def pack_words_plugin(books: BooksCluster, directory: Path, version: str) -> Pat
     engine = directory / version
     (engine / "lib").mkdir(parents=True)
     jar = books.rack.run_ssh("h1", f"cat {HOME}/lib/elasticsearch-{books.version}.jar", capture_output=True).stdout
-    (engine / "lib/elasticsearch.jar").write_bytes(jar)
+    (engine / f"lib/elasticsearch-{version}.jar").write_bytes(jar)  # the name gives the plugin its version
     (source := engine / "Words.java").write_text("public class Words extends org.elasticsearch.plugins.Plugin {}")
     plugin = compile_plugin(engine / "plugins/analysis-words", JAVA_HOME, source, "a plugin with a dictionary")
     return Path(shutil.make_archive(str(directory / f"analysis-words-{version}"), "zip", plugin))
