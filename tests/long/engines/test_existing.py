@@ -75,8 +75,8 @@ def _assert_removed_settings_reported(
     method, path, body = report["findings"][0]["remedy"].removeprefix("before the upgrade, ").split(" ", 2)
     cluster.request(method, f"/{path}", json.loads(body)).raise_for_status()
     if opensearch:
-        assert "GET _component_template/films" in report["findings"][2]["remedy"]
-        cluster.request("PUT", "/_component_template/films", {"template": {"settings": {}}}).raise_for_status()
+        method, path, body = report["findings"][2]["commands"][0].split(" ", 2)
+        cluster.request(method, f"/{path}", json.loads(body)).raise_for_status()
     assert _list_findings(shardlift(*args, "--json")[1]) == BASELINE_FINDINGS[reference]
 
 
