@@ -37,7 +37,8 @@ def put_settings(node: httpx.Client, settings: dict[str, Any]) -> None:
 def check_existing_problems(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
     """Return the findings about existing problems. Only the missing snapshot may block."""
     _, report, _ = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
-    assert {finding["rule"] for finding in report["findings"] if finding["severity"] == "block"} == {"way_back_exists"}
+    blocking = {finding["rule"] for finding in report["findings"] if finding["severity"] == "block"}
+    assert blocking == {"snapshot_possible", "way_back_exists"}
     return [finding for finding in report["findings"] if finding["rule"] in RULES]
 
 
