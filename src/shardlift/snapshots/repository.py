@@ -1,5 +1,6 @@
 """Selection, registration and safety checks of the repository that receives a cluster's snapshots."""
 
+import posixpath
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -141,6 +142,7 @@ async def require_deletable(cluster: Cluster, engine: Engine, snapshot: Observed
 
 
 async def add_repository(backend: ClusterBackend, changes: ChangeSender, cluster: Cluster) -> None:
+    """Register a created cluster's own repository, unless the operator has given its name to another location."""
     engine = changes.engine
     provisioner = require_capability(
         backend.get_cluster_driver(cluster), Provisioner, "create a directory for snapshots"
@@ -148,6 +150,8 @@ async def add_repository(backend: ClusterBackend, changes: ChangeSender, cluster
     directory = await provisioner.ensure_snapshot_dir(cluster.nodes[0])
     if (current := await fetch_repository_location(engine, REPOSITORY)).startswith(f"{directory}/{DIRECTORY_PREFIX}"):
         directory = current
+    if current and current != posixpath.normpath(directory):
+        return
     rates = {
         "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
         "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,

@@ -43,10 +43,7 @@ class S3Node:
         return output
 
     def take_snapshot(self, name: str) -> None:
-        """Take a snapshot through the adopted cluster.
-
-        For a local cluster, this command would register a file system repository.
-        """
+        """Take a snapshot from another state directory, which does not know about the upgrade."""
         capture_cli_output(self.home / "adopted", f"snapshot create small --name {name}")
 
     def restore_snapshot(self, snapshot: str) -> list[str]:
