@@ -32,6 +32,7 @@ from shardlift.simulator.entities import (
     make_data_transfer_key,
 )
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
+from shardlift.simulator.state import SNAPSHOT_DIRECTORY
 from shardlift.simulator.world import SimWorld
 
 _STOP_S = 0.3
@@ -319,7 +320,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         return "".join(await self.read_log_tail(node, 1))  # each failed start logs one line
 
     async def ensure_snapshot_dir(self, node: Node) -> str:
-        return f"/simulated/{node.cluster_id}/snapshots"
+        del node
+        return SNAPSHOT_DIRECTORY
 
     async def delete_node(self, node: Node) -> None:
         world = self._get_world(node)

@@ -25,6 +25,7 @@ from shardlift.simulator.entities import (
     SimSnapshotIndex,
     TransferRates,
 )
+from shardlift.simulator.state import SNAPSHOT_DIRECTORY
 from shardlift.simulator.world import SimWorld
 
 FORMAT = 2
@@ -152,7 +153,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
     world.snapshots = {
         snapshot.name: snapshot for snapshot in _SNAPSHOTS.validate_python(document.get("snapshots", ()))
     }
-    world.repository_location = document.get("repository_location", "snapshots")
+    world.repository_location = document.get("repository_location", SNAPSHOT_DIRECTORY)
     world.archives = dict(document.get("archives", {}))
     world.archived = {
         at: list(_SNAPSHOTS.validate_python(snapshots)) for at, snapshots in document.get("archived", {}).items()

@@ -29,6 +29,8 @@ from shardlift.timing.clock import Clock
 
 Event = Callable[[], str]
 
+SNAPSHOT_DIRECTORY = "snapshots"
+
 
 class SimClusterState:
     """The mutable state of a simulated cluster.
@@ -70,7 +72,7 @@ class SimClusterState:
         self.flow_number = 0
         self.snapshotting: frozenset[ShardId] = frozenset()
         self.snapshots: dict[str, ObservedSnapshot] = {}
-        self.repository_location = "snapshots"
+        self.repository_location = SNAPSHOT_DIRECTORY
         self.archives: dict[str, str] = {}  # locations of read-only repositories, by name
         self.archived: dict[str, list[ObservedSnapshot]] = {}  # snapshots at earlier locations
         self.saved_indices: dict[str, dict[str, SimSnapshotIndex]] = {}  # by snapshot and name

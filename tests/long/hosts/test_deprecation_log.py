@@ -20,6 +20,7 @@ def test_range_with_from_and_to_is_reported_before_elasticsearch_9(rack, tmp_pat
             "defaults_unchanged",
             "deprecations_resolved",  # the test archive lacks the deprecation API
             "latest_patch_first",
+            "snapshot_possible",  # it has no repository
         }
 
         books.request("POST", "/shop/_search", SEARCH).raise_for_status()
@@ -38,7 +39,12 @@ def test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it(rack, fast
     export_credentials(books, monkeypatch)
     adopt_over_ssh(books, fast_home)
     check = "check", "books", "--to", "3.4.0", "--downtime"
-    assert set(fetch_findings(fast_home, *check)) == {"bootstrap_over", "defaults_unchanged", "logins_tested"}
+    assert set(fetch_findings(fast_home, *check)) == {
+        "bootstrap_over",
+        "defaults_unchanged",
+        "logins_tested",
+        "snapshot_possible",
+    }
 
     rack.run("h1", "sudo sed -i '/^logger.deprecation.level/s/=.*/= warn/' /etc/opensearch/log4j2.properties")
     rack.run("h1", "sudo systemctl restart opensearch")

@@ -13,6 +13,7 @@ from shardlift.model import Cluster, IndexBody, SnapshotSettings, SnapshotState
 from shardlift.model.backups import REPOSITORY
 from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.engine import SimEngine
+from shardlift.simulator.snapshots import register_repository
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.timing.clock import Clock
@@ -187,10 +188,19 @@ async def test_missing_path_repo_error_has_remedy(fast_home: Path, wording) -> N
         lab.fault = reject_repository
         with pytest.raises(RefusedError) as caught:
             await lab.service.snapshots.create(lab.cluster, "by-hand")
-        assert f"/simulated/{lab.cluster.id}" in caught.value.message
+        assert caught.value.message.endswith(lab.world.repository_location)
         assert caught.value.message == wording
         assert f"`shardlift restart {lab.cluster.name}`" in (caught.value.remedy or "")
         assert await lab.service.snapshots.list(lab.cluster) == ()
+
+
+async def test_repository_that_the_operator_has_registered_is_kept(fast_home: Path) -> None:
+    calls = []
+    async with open_lab(fast_home) as lab:
+        register_repository(lab.world, REPOSITORY, {"type": "fs", "settings": {"location": "elsewhere"}})
+        lab.fault = lambda _when, what, _where: calls.append(what)
+        await lab.service.snapshots.create(lab.cluster, "by-hand")
+    assert "add_repository" not in calls
 
 
 async def test_snapshot_includes_closed_indices(fast_home: Path) -> None:
