@@ -106,7 +106,7 @@ class SystemIndexSite:
         self.root.delete(f"/{names}?ignore_unavailable").raise_for_status()
         self.root.post("/_snapshot/own/old/_restore?wait_for_completion", json={"indices": names}).raise_for_status()
         self._wait_until_green()
-        self.run("snapshot", "create", "books")
+        self.run("snapshot", "create", "books", "--repository", "own")  # it also has a foreign snapshot
 
     def assert_logins(self) -> None:
         for host in self.books.hosts:
