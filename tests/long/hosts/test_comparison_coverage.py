@@ -80,6 +80,6 @@ def test_printed_command_finds_failure_that_sample_hides(
         assert "snapshot create" not in restored
 
         options = ("books", "--to", "3.4.0", "--downtime")
-        assert "[comparison_passed]" in operator.run("check", *options)
-        assert "[comparison_passed]" in operator.run("upgrade", *options, "--no-rehearse", "--watch")
+        assert "[comparison_passed]" in operator.run("check", *options, code=3)
+        operator.run("upgrade", *options, "--ignore-rule", "comparison_passed", "--no-rehearse", "--watch")
     assert books.request("POST", "/orders/_search", HISTOGRAM).status_code == 500
