@@ -88,8 +88,8 @@ def cluster(tmp_path: Path) -> Iterator[SecuredCluster]:
         configure_ldap(cluster, address)
         cluster.request("PUT", "/books/_doc/1?refresh=true", {"title": "Emma"}).raise_for_status()
         repository = {"type": "fs", "settings": {"location": str(cluster.nodes[0].home / "snapshots")}}
-        cluster.request("PUT", "/_snapshot/backups", repository).raise_for_status()
-        cluster.request("PUT", "/_snapshot/backups/before?wait_for_completion=true").raise_for_status()
+        cluster.request("PUT", "/_snapshot/shardlift", repository).raise_for_status()
+        cluster.request("PUT", "/_snapshot/shardlift/before?wait_for_completion=true").raise_for_status()
         yield cluster
 
 

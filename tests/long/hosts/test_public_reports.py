@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli_process import run_cli_command
+from tests.support.cli_process import ShardliftProcess, run_cli_command
 from tests.support.diagnosis.package_node import HOST, URL, PackageNode
 from tests.support.engine.unsecured_packages import build_unsecured_debs
 from tests.support.real_hosts.books import BooksCluster
@@ -139,13 +139,27 @@ def create_index_and_repository(node: PackageNode) -> None:
     assert send_requests(node, requests) == '{"errors":false}'
 
 
+def run_check(home: Path, directory: Path, target: str, *options: str) -> str:
+    """Return the output of the check, which a prediction may block."""
+    words = ("check", "books", "--to", target, "--downtime", *options)
+    process = ShardliftProcess(home, *words, output=directory / "check", errors=directory / "check.err")
+    assert process.wait(UPGRADE_TIMEOUT_S) in {0, 3}, process.errors.read_text()
+    return (directory / "check").read_text()
+
+
+def upgrade_despite_predictions(home: Path, directory: Path, target: str) -> None:
+    findings = json.loads(run_check(home, directory, target, "--json"))["findings"]
+    ignored = {f"--ignore-rule={finding['rule']}" for finding in findings if finding["severity"] == "block"}
+    words = ("upgrade", "books", "--to", target, "--downtime", *ignored, "--watch")
+    run_cli_command(home, *words, timeout_s=UPGRADE_TIMEOUT_S)
+
+
 def collect_findings(home: Path, directory: Path, target: str, reports: Sequence[PublicReport]) -> dict[str, str]:
     """Return the findings of each command. The check runs first, because it would repeat a comparison's result."""
     queries = directory / "queries.txt"
     requests = [request for report in reports for request in report.requests]
     queries.write_text("\n".join([*requests, "GET /furniture/_search"]))  # a file without any search is refused
-    check = run_cli_command(home, "check", "books", "--to", target, "--downtime", timeout_s=UPGRADE_TIMEOUT_S)
-    findings = {CHECK: " ".join(check.split())}
+    findings = {CHECK: " ".join(run_check(home, directory, target).split())}
     for command, options in ((COMPARE, ()), (COMPARE_WITH_FILE, ("--queries", str(queries)))):
         comparison = run_comparison(home, directory, target, *options)
         explained_defaults = [default for default in comparison["changed_defaults"] if default["effect"]]
@@ -168,7 +182,7 @@ def test_reported_breakages_are_reproduced_and_predicted_as_documented(
     run_cli_command(fast_home, "cluster", "adopt", "books", URL, "--ssh", "ops@")
     run_cli_command(fast_home, "snapshot", "create", "books")
     findings = collect_findings(fast_home, tmp_path, target, reports)
-    run_cli_command(fast_home, "upgrade", "books", "--to", target, "--downtime", "--watch", timeout_s=UPGRADE_TIMEOUT_S)
+    upgrade_despite_predictions(fast_home, tmp_path, target)
 
     for report in reports:
         if report.broken:
