@@ -24,7 +24,7 @@ _MISTAKES = (
     ("transport.host: 0.0.0.0", _BOOTSTRAP, 3),
     ("discovery.type: single-node", "", 3),
     ("node.name: other", "", 0),
-    ("path.data: /var/lib/other", "path.data", 0),
+    ("path.data: /var/lib/other", "path.data", 3),
 )
 _DROP_IN = "/etc/systemd/system/elasticsearch.service.d/options.conf"
 
