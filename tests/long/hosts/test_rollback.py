@@ -88,7 +88,13 @@ class RollbackScenario:
         self._take_snapshot("again")
         shelves.request("DELETE", "/_snapshot/r/again")
         renamed = {"indices": "shelf-deleted", "rename_pattern": "shelf", "rename_replacement": "restored"}
-        shelves.request("POST", "/_snapshot/r/before/_restore?wait_for_completion=true", renamed)
+        # If the new version took a snapshot, the rollback has moved the earlier ones to a read-only repository.
+        (repository,) = (
+            name
+            for name in shelves.request("GET", "/_snapshot")
+            if shelves.request("GET", f"/_snapshot/{name}/before?ignore_unavailable=true")["snapshots"]
+        )
+        shelves.request("POST", f"/_snapshot/{repository}/before/_restore?wait_for_completion=true", renamed)
         restored = {
             ("shelf-deleted", at): document for (_, at), document in shelves.fetch_documents("restored-*").items()
         }
