@@ -33,7 +33,8 @@ def test_host_with_history_is_upgraded_after_printed_remedies_and_rolled_back(ra
         rack.run("h1", duplicate["commands"][0])
         files, old_logging = record_files(rack, "h1"), rack.run("h1", f"sudo cat {_LOGGING}")
 
-        assert "could not verify" not in operator.run("upgrade", *_REQUEST, "--watch")
+        without_dictionary = ("--ignore-rule", "engine_files_unchanged")
+        assert "could not verify" not in operator.run("upgrade", *_REQUEST, *without_dictionary, "--watch")
         assert fetch_node_versions(books) == [_TARGET]
         assert books.request("GET", "/_cat/plugins?h=component").text.split() == ["analysis-words"]
         assert rack.run("h1", f"sudo sh -c 'cat {REPLACED}/*{HOME}/{DICTIONARY}'") == "acme\n"
