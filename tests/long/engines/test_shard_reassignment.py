@@ -205,7 +205,9 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
     await managed.wait_until_green()
     image = ImageCatalog(real.images).find(_TARGET)
     await real.driver.prepare_image(image)
-    upgrade = UpgradeRequest(cluster.cluster_id, _TARGET, Strategy.AUTO, policy=Policy(by_hand=True, canary=True))
+    upgrade = UpgradeRequest(
+        cluster.cluster_id, _TARGET, Strategy.AUTO, policy=Policy(by_hand=True, canary=True), snapshot=False
+    )
     (warning,) = (
         finding for finding in (await managed.service.check(upgrade)).findings if finding.rule == "drain_can_end"
     )
