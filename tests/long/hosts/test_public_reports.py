@@ -7,6 +7,7 @@ docs/dev/benchmarks.md stay true.
 
 import json
 import re
+import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -139,16 +140,18 @@ def create_index_and_repository(node: PackageNode) -> None:
     assert send_requests(node, requests) == '{"errors":false}'
 
 
-def run_check(home: Path, directory: Path, target: str, *options: str) -> str:
+def run_check(home: Path, target: str, *options: str) -> str:
     """Return the output of the check, which a prediction may block."""
-    words = ("check", "books", "--to", target, "--downtime", *options)
-    process = ShardliftProcess(home, *words, output=directory / "check", errors=directory / "check.err")
-    assert process.wait(UPGRADE_TIMEOUT_S) in {0, 3}, process.errors.read_text()
-    return (directory / "check").read_text()
+    with tempfile.TemporaryDirectory() as directory:
+        output, errors = Path(directory, "output"), Path(directory, "errors")
+        words = ("check", "books", "--to", target, "--downtime", *options)
+        process = ShardliftProcess(home, *words, output=output, errors=errors)
+        assert process.wait(UPGRADE_TIMEOUT_S) in {0, 3}, errors.read_text()
+        return output.read_text()
 
 
-def upgrade_despite_predictions(home: Path, directory: Path, target: str) -> None:
-    findings = json.loads(run_check(home, directory, target, "--json"))["findings"]
+def upgrade_despite_predictions(home: Path, target: str) -> None:
+    findings = json.loads(run_check(home, target, "--json"))["findings"]
     ignored = {f"--ignore-rule={finding['rule']}" for finding in findings if finding["severity"] == "block"}
     words = ("upgrade", "books", "--to", target, "--downtime", *ignored, "--watch")
     run_cli_command(home, *words, timeout_s=UPGRADE_TIMEOUT_S)
@@ -159,7 +162,7 @@ def collect_findings(home: Path, directory: Path, target: str, reports: Sequence
     queries = directory / "queries.txt"
     requests = [request for report in reports for request in report.requests]
     queries.write_text("\n".join([*requests, "GET /furniture/_search"]))  # a file without any search is refused
-    findings = {CHECK: " ".join(run_check(home, directory, target).split())}
+    findings = {CHECK: " ".join(run_check(home, target).split())}
     for command, options in ((COMPARE, ()), (COMPARE_WITH_FILE, ("--queries", str(queries)))):
         comparison = run_comparison(home, directory, target, *options)
         explained_defaults = [default for default in comparison["changed_defaults"] if default["effect"]]
@@ -182,7 +185,7 @@ def test_reported_breakages_are_reproduced_and_predicted_as_documented(
     run_cli_command(fast_home, "cluster", "adopt", "books", URL, "--ssh", "ops@")
     run_cli_command(fast_home, "snapshot", "create", "books")
     findings = collect_findings(fast_home, tmp_path, target, reports)
-    upgrade_despite_predictions(fast_home, tmp_path, target)
+    upgrade_despite_predictions(fast_home, target)
 
     for report in reports:
         if report.broken:
