@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from shardlift.errors import HookError
 from shardlift.messages.remedy import advise
 from shardlift.model import Node
+from shardlift.processes.streams import write_if_open
 from shardlift.timing.deadlines import active_timeout
 
 _RESPONSE_MAX_BYTES = 8 << 20
@@ -164,7 +165,7 @@ class Haproxy:
                 remedy="check `stats socket` in the HAProxy configuration, and that Shardlift's user can access it",
             ) from None
         try:
-            writer.write(f"{command}\n".encode())
+            write_if_open(writer, f"{command}\n".encode())
             await writer.drain()
             response = await _read_response(reader)
         except OSError as error:

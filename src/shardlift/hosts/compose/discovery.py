@@ -15,6 +15,7 @@ from shardlift.hosts.ssh.commands import SshHost
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model.access import ComposeNode, ComposeProject
+from shardlift.processes.streams import write_if_open
 from shardlift.timing.deadlines import active_timeout
 
 _TIMEOUT_S = 60.0
@@ -153,7 +154,7 @@ async def detect_scheme(docker: Docker, service: str, port: int) -> str:
         try:
             context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
         except ssl.SSLWantReadError:
-            writer.write(outgoing.read() + b"\r\n\r\n")  # the empty line makes an HTTP server respond
+            write_if_open(writer, outgoing.read() + b"\r\n\r\n")  # the empty line makes an HTTP server respond
         async with active_timeout(_TIMEOUT_S):
             return "https" if await reader.read(1) in {b"\x15", b"\x16"} else "http"  # a TLS alert or handshake
     except ConnectionResetError:

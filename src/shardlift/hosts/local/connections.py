@@ -10,6 +10,7 @@ from pathlib import Path
 
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import CompletedCommand
+from shardlift.processes.streams import write_if_open
 
 
 class LocalConnections:
@@ -48,7 +49,9 @@ class LocalConnections:
                     stdin = f"{prompt_reply[1]}\n".encode() + stdin
                 except asyncio.IncompleteReadError as ended:
                     before = ended.partial
-            stdout, stderr = await process.communicate(stdin)
+            assert process.stdin is not None, "it is a pipe"
+            write_if_open(process.stdin, stdin)  # a quick command may have ended already
+            stdout, stderr = await process.communicate()
         finally:
             if process.returncode is None:
                 with suppress(ProcessLookupError):
