@@ -25,6 +25,7 @@ _VALID_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,31}")
 _TLS_SETTINGS = ("plugins.security.ssl.http.enabled", "xpack.security.http.ssl.enabled")
 _ROLLING_NODES_MIN = 3
 _FIRST_SECURED_MAJOR = 8
+_NEEDS_REPOSITORY = ". This needs a snapshot repository: see `shardlift docs snapshots#repositories`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,8 @@ def iter_upgrade_steps(
             yield _make_reindex_step(name, hop)
         upgrade = command("shardlift upgrade {} --to {}", name, hop.image.version) + " --downtime" * needs_downtime
         text = f"Upgrade to {format_release(hop.image.reference)}. Shardlift first checks and rehearses the upgrade"
+        if not needs_downtime:
+            text += _NEEDS_REPOSITORY
         yield DiagnosisStep(StepKind.UPGRADE, "", text, (f"{upgrade} --watch",))
 
 
@@ -127,10 +130,10 @@ def _make_adoption_step(scope: DiagnosisScope, node: NodeEvidence, name: str) ->
 
 
 def _make_reindex_step(name: str, hop: PlannedHop) -> DiagnosisStep:
-    text = f"Rebuild {format_names(hop.rebuild)}"
+    text = f"Rebuild {format_names(hop.rebuild)}{_NEEDS_REPOSITORY}"
     reindex = command("shardlift reindex {} --for {}", name, hop.image.version)
     if hop.image.engine is EngineKind.OPENSEARCH and any(map(is_plugin_index_name, hop.rebuild)):
-        text += ". System indices require a snapshot, and adoption with the admin certificate (--client-cert)"
+        text += ". System indices require adoption with the admin certificate (--client-cert)"
         reindex += " --system-indices"
     return DiagnosisStep(StepKind.UPGRADE, "", text, (reindex,), "Writes to an index fail while it is being rebuilt.")
 
