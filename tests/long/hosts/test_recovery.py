@@ -21,7 +21,7 @@ from tests.support.real_hosts.full_cluster import (
 )
 from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST
 from tests.support.real_hosts.operators import start_operator_session
-from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.rack import BACKUPS, Rack
 from tests.support.real_hosts.upgrades import (
     REPLACED,
     fetch_node_versions,
@@ -98,7 +98,8 @@ def test_application_works_after_upgrade_rollback_and_restore(
         asyncio.run(wait_for_host_cleanup(rack, books.hosts, recovered=True))
         assert rack.run("h1", f"sudo cat {_CERTIFICATE}.pem") == books.ca.with_name("h1-renewed.pem").read_text()
         allowed = ("/var/lib/opensearch/nodes/0/*", f"{REPLACED}*", f"{_CERTIFICATE}.pem", f"{_CERTIFICATE}.key")
-        differences = list_differences(files, record_files(rack, "h1"), allowed)
+        repository = f"{BACKUPS}/{tmp_path.name}/*"  # the upgrade has taken a snapshot
+        differences = list_differences(files, record_files(rack, "h1"), (*allowed, repository))
         assert not differences, "\n".join(differences)
         app.check_features()
 
