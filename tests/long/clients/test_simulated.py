@@ -45,9 +45,11 @@ class SimulatedClusterSite:
         return health.is_stable and health.status is Health.GREEN
 
     def fetch_snapshots(self) -> dict[str, tuple[str, frozenset[str]]]:
+        engine = SimEngine(self._world)
+        listed = self._run_on_server_loop(engine.list_snapshots(""))
         return {
             snapshot.name: (snapshot.state, frozenset(snapshot.indices))
-            for snapshot in self._run_on_server_loop(SimEngine(self._world).list_snapshots(""))
+            for snapshot in self._run_on_server_loop(engine.add_snapshot_indices(listed))
         }
 
     def prepare_zone(self, zone: str) -> None:
