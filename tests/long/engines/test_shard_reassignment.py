@@ -230,7 +230,9 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
             lambda: managed.fetch_shards("books"), lambda copies: {copy["state"] for copy in copies} == {"STARTED"}
         )
         assert canary.name not in {copy["node"] for copy in await managed.fetch_shards("books")}
-        await managed.service.abort(task.id)
+        # An abort alone would reject the canary, and wait for the operator to revert it.
+        for control in (managed.service.pause, managed.service.approve, managed.service.abort):
+            await control(task.id)
         await driving
 
 
