@@ -42,7 +42,7 @@ def test_readme_example_matches_actual_response(tmp_path: Path, fast_home: Path)
 
 
 def test_css_examples_match_actual_responses(tmp_path: Path, fast_home: Path, pytestconfig) -> None:
-    responses = collect_responses(DOCS / "css.md", tmp_path, fast_home)
+    *responses, _after_faults = collect_responses(DOCS / "css.md", tmp_path, fast_home)
 
     for name, response in zip(("upgrade", "zone-change"), responses, strict=True):
         (task,) = response["detailList"]
