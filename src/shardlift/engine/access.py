@@ -129,7 +129,7 @@ class NotListeningError(UsageError):
         host = "localhost" if ssh_access and ssh_access.machine else urlsplit(url).hostname or ""
         remedy = advise(
             "check the port (usually 9200), and `network.host` in the node's configuration. "
-            "If the node is down, run `{}`. For a container, run `shardlift diagnose --compose DIRECTORY`",
+            "If the node is down, run `{}`. For a container, give `diagnose --compose` its directory instead",
             build_host_diagnose_command([host], ssh_access.user if ssh_access else None),
         )
         super().__init__(f"nothing is listening at {format_host_port(url)}", field="URL", value=url, remedy=remedy)

@@ -14,7 +14,7 @@ from tests.support.databases.postgresql import get_shared_server
 
 pytestmark = pytest.mark.slow
 
-PAGE = "updating#steps-for-older-schemas"
+PAGE = "production#steps-for-older-schemas"
 SCHEMAS = {
     "55dc6a5": "0007",
     "5a164b9": "0016",
