@@ -124,7 +124,7 @@ def _iter_final_steps(
         yield make_node_count_step(nodes)
     target = max((*known, *(node.installed for node in nodes if node.installed)))
     if min(known) < target:
-        yield from iter_upgrade_steps(scope, nodes, min(known), target, images)
+        yield from iter_upgrade_steps(scope, nodes, known, target, images)
 
 
 def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iterator[str]:

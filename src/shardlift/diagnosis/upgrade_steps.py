@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -49,14 +49,15 @@ class DiagnosisScope:
 def iter_upgrade_steps(
     scope: DiagnosisScope,
     members: Sequence[NodeEvidence],
-    start: EngineRelease,
+    running: Collection[EngineRelease],
     goal: EngineRelease,
     images: Sequence[Image],
 ) -> Iterator[DiagnosisStep]:
-    """Yield the steps that upgrade a cluster from `start` to `goal`.
+    """Yield the steps that upgrade a cluster to `goal`, the release that the operator intended to install.
 
-    `start` is the oldest release in the cluster, and `goal` is the release that the operator intended to install.
+    `running` holds the releases of the nodes after their recovery.
     """
+    start = min(running)
     name = scope.name
     if not scope.is_adopted:
         name = next(filter(_VALID_NAME.fullmatch, (scope.name, members[0].cluster_name)), "search")
@@ -91,7 +92,8 @@ def iter_upgrade_steps(
             yield _make_reindex_step(name, hop)
         upgrade = command("shardlift upgrade {} --to {}", name, hop.image.version) + " --downtime" * needs_downtime
         text = f"Upgrade to {format_release(hop.image.reference)}. Shardlift first checks and rehearses the upgrade"
-        if not needs_downtime:
+        is_partly_upgraded = number == 0 and any(release.version == hop.image.version for release in running)
+        if not needs_downtime and not is_partly_upgraded:
             text += _NEEDS_REPOSITORY
         yield DiagnosisStep(StepKind.UPGRADE, "", text, (f"{upgrade} --watch",))
 

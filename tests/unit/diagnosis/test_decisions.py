@@ -10,7 +10,7 @@ from shardlift.diagnosis.causes import CauseKind, find_causes
 from shardlift.diagnosis.compatibility import can_open_data
 from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, ServiceState
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
-from shardlift.diagnosis.upgrade_steps import DiagnosisScope
+from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps
 from shardlift.model import EngineKind, Version
 from shardlift.releases.engine_release import EngineRelease
 
@@ -119,3 +119,14 @@ def test_two_releases_in_one_directory_are_the_only_cause():
     error = "java.lang.NoSuchMethodError: 'void org.elasticsearch.common.Strings.<init>()'"
     node = make_node(OLD, NEW, log_cause=error, mixed_versions=(Version.parse(OLD), Version.parse(NEW)))
     assert [cause.kind for cause in find_causes(node)] == [CauseKind.MIXED_VERSIONS]
+
+
+@pytest.mark.parametrize(
+    ("versions", "expected"),
+    [([OLD] * 3, True), ([NEW, OLD, OLD], False), ([OLD], False)],
+    ids=["rolling", "partly upgraded", "full-cluster restart"],
+)
+def test_upgrade_step_asks_for_repository_only_if_upgrade_requires_one(versions, expected):
+    running = [make_release(version) for version in versions]
+    *_, upgrade = iter_upgrade_steps(SCOPE, [UNTOUCHED] * len(running), running, make_release(NEW), [])
+    assert ("needs a snapshot repository" in upgrade.text) is expected
