@@ -14,8 +14,13 @@ from shardlift.engine_logs.failure_cause import describe_entry
 JOINED = re.compile(r"(?:master|cluster-manager) node changed \{previous \[\], current \[\{|detected_master|new_master")
 _REPEATS = 3
 _NEW_PROCESS = re.compile(r"version\[\d[^\]]{0,64}\], pid\[")
-# These classes log only while the node looks for a master.
-_DISCOVERY = re.compile(r"ClusterFormationFailureHelper|HandshakingTransportAddressConnector|JoinHelper|PeerFinder|Zen")
+# The loggers that report the search for a master, as the end of a field in the text and the JSON layout.
+_DISCOVERY = re.compile(
+    r"\.(?:ClusterFormationFailureHelper|HandshakingTransportAddressConnector|JoinHelper|PeerFinder|ZenDiscovery"
+    r'|UnicastZenPing) {0,25}[\]"]'
+)
+_FAILURE = re.compile(r"WARN|failed to")
+_MASTER_LEFT = re.compile(r"master[ _]left|, current \[\]")
 _NO_MASTER = re.compile(r"(?:master|cluster-manager) not discovered|not enough master nodes")
 # Every node without a master logs these, and so does a node that is only slow.
 _SYMPTOM = re.compile(
@@ -40,7 +45,15 @@ def find_join_problem(log: Sequence[str]) -> str:
 
 def is_without_master(log: Sequence[str]) -> bool:
     """Return whether the node is still looking for a master at the end of its log."""
-    return sum(bool(_DISCOVERY.search(line)) for line in _select_attempts(log) if line[:1] in "[{") >= _REPEATS
+    attempts = _select_attempts(log)
+    has_joined = len(attempts) < len(log) and JOINED.search(log[-len(attempts) - 1])
+    if has_joined and not any(_MASTER_LEFT.search(line) or _NO_MASTER.search(line) for line in attempts):
+        return False  # earlier attempts can still fail after the one that has succeeded
+    return sum(map(_is_failed_attempt, attempts)) >= _REPEATS
+
+
+def _is_failed_attempt(line: str) -> bool:
+    return line.startswith(("[", "{")) and bool(_DISCOVERY.search(line) and _FAILURE.search(line))
 
 
 def _select_attempts(log: Sequence[str]) -> Sequence[str]:

@@ -91,7 +91,7 @@ class DiagnosisOperator:
         deadline_s = time.monotonic() + TIMEOUT_S
         while not (diagnosis := self.diagnose(*shlex.split(line)[2:]))["ok"]:
             assert {node["state"] for node in diagnosis["nodes"]} <= {"starting", "running"}, diagnosis
-            assert time.monotonic() < deadline_s, diagnosis
+            assert time.monotonic() < deadline_s, json.dumps(diagnosis, indent=1)
             time.sleep(10)
 
     def _run_in_terminal(self, line, columns=200, exit_code=0):

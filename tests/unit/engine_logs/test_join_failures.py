@@ -9,8 +9,14 @@ from shardlift.engine_logs.join_failures import find_join_problem, is_without_ma
 _LOGS = Path(__file__).parents[2] / "data/join_logs"
 # OpenSearch 2.19.4 with a certificate that `nodes_dn` does not list, without its stack frames.
 UNLISTED = (_LOGS / "unlisted-certificate.txt").read_text().splitlines()
-JOINED = (_LOGS / "opensearch-2.19.4.txt").read_text().splitlines()[4]
+FAILED_JOIN, _, _, _, JOINED, *_ = (_LOGS / "opensearch-2.19.4.txt").read_text().splitlines()
 NO_MASTER = next(line for line in UNLISTED if "ClusterFormationFailureHelper" in line)
+# OpenSearch 2.19 logs lines that start like these whenever a node has joined: on that node, and on the master.
+ACCEPTED = "[2027-01-09T16:38:59,973][INFO ][o.o.d.PeerFinder         ] [h1] setting findPeersInterval to [1s]"
+ADMITTED = (
+    "[2027-01-09T16:38:59,829][INFO ][o.o.c.s.MasterService    ] [h1] "
+    "Tasks batched with key: org.opensearch.cluster.coordination.JoinHelper, count:3"
+)
 
 
 def warn(message):
@@ -47,3 +53,16 @@ def test_symptoms_of_a_slow_start_are_no_cause():
 )
 def test_only_a_node_that_still_searches_is_without_master(log, expected):
     assert is_without_master(log) is expected
+
+
+@pytest.mark.parametrize("line", [ACCEPTED, ADMITTED], ids=["joining node", "master"])
+def test_successful_joins_are_no_search_for_a_master(line):
+    assert not is_without_master([line] * 3)
+
+
+def test_late_failures_of_earlier_attempts_do_not_undo_a_join():
+    assert not is_without_master([JOINED, *[FAILED_JOIN] * 3])
+
+
+def test_node_that_has_lost_its_master_searches_again():
+    assert is_without_master([JOINED, NO_MASTER, *[FAILED_JOIN] * 2])
