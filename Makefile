@@ -77,7 +77,7 @@ test-docs: $(STAMP)
 test-real: $(STAMP)
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
-	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
+	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose -m "not long" --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
 # the web UI in Chromium: every state, and accessibility
 test-page: $(STAMP)
@@ -108,15 +108,15 @@ test-ssh: $(STAMP)
 	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -m "not long" -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) $(UNDER_CLIENT) -n 0 --timeout 3600 $(ARGS) $(OR_NO_TESTS)
 
-# real nodes in Compose projects are upgraded and rolled back, and Shardlift's own image runs; needs root
+# real nodes in Compose projects are upgraded and rolled back; needs root
 test-docker: $(STAMP)
 	@echo "== test-docker: the first run downloads Docker and builds the images, on a private Docker engine"
-	@$(PYTEST) tests/real/compose -n 2 --dist worksteal --timeout 3600 $(ARGS)
+	@$(PYTEST) tests/real/compose -m "not long" -n 2 --dist worksteal --timeout 3600 $(ARGS)
 
-# the simulator detects each injected bug, and workers take over from failed ones
+# the seeds that once found a bug pass, and workers take over from failed ones
 test-safety: $(STAMP)
 	@$(PROGRAMS) postgresql
-	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -n auto --dist worksteal $(COSTS) $(ARGS)
+	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -k "not detects_injected" -n auto --dist worksteal $(COSTS) $(ARGS)
 
 test-long: ## one of the long suites that CI omits (SUITE=hosts), or all of them, which takes many hours
 ifneq ($(origin SUITE),undefined)
@@ -145,9 +145,12 @@ endif
 test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all tests have passed
 	@$(MAKE) --no-print-directory test-$(call choose,SUITE,$(LONG_SUITES)) RESUME='--resume $$@ --session-timeout $(PART_S)'
 
-# the cases that are marked `long`: other package types and releases, and a real engine instead of the fake; needs root
+# the tests that are marked `long`: more releases, package types and seeds, and expensive tests of views and costs; needs root
+# The hosts need their own run, because their tests stay in the hosts' network.
 test-repeats: $(STAMP)
-	@$(PYTEST) tests/flows/store tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS)
+	@$(PROGRAMS) git openssl postgresql ssh
+	@$(PYTEST) tests/unit tests/flows tests/real --ignore tests/real/hosts -m long --postgresql -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
+	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
 
 # injected bugs, and crashes with local nodes
 test-trials: $(STAMP)

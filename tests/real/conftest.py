@@ -8,7 +8,7 @@ from tests.support.engine.fixtures import quick_boots
 __all__ = ["browser", "context", "quick_boots", "site"]
 
 _FIRST = ("test_default_elasticsearch", "test_rollback", "test_states")
-_LAST = ("test_container_image", "test_system_indices")
+_LAST = ("test_system_indices",)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -185,6 +185,7 @@ async def test_automatic_rollback_alert_clears_after_one_day(lab: SimulationLab,
     prometheus.assert_fires()
 
 
+@pytest.mark.long
 async def test_alert_fires_when_rollback_data_is_one_week_old(lab: SimulationLab, prometheus: FakePrometheus) -> None:
     await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(downtime=True)))
     await prometheus.skip_scrapes(6 * 24 * HOUR_MIN)
@@ -214,6 +215,7 @@ async def test_alert_fires_when_setting_is_not_restored(lab: SimulationLab, prom
     prometheus.assert_fires("ShardliftSettingLeftBehind")
 
 
+@pytest.mark.long
 async def test_alert_fires_after_one_day_of_mixed_versions(lab: SimulationLab, prometheus: FakePrometheus) -> None:
     task = await lab.submit_upgrade()
     await lab.crash_at_event("begun", task.total[1], 0)

@@ -130,6 +130,7 @@ def assert_refused(site: ReindexSite, evidence: str, *options: str) -> None:
     assert evidence in output + errors
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
     asyncio.run(create_old_indices(tmp_path / "data"))

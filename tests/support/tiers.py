@@ -1,6 +1,10 @@
-"""A pytest plugin that fails a test of `make test` if it is skipped, or has a prerequisite other than Python."""
+"""A pytest plugin for the tiers of tests.
+
+It fails a test of `make test` that is skipped or has a prerequisite other than Python, and applies `long_cases`.
+"""
 
 from collections.abc import Generator
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -19,3 +23,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         report.outcome = "failed"
         report.longrepr = "`make test` needs only Python and skips nothing: mark this test with `pytest.mark.slow`"
     return report
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        marker = item.get_closest_marker("long_cases")
+        if marker and any(fnmatchcase(item.callspec.id, pattern) for pattern in marker.args):
+            item.add_marker(pytest.mark.long)

@@ -79,6 +79,7 @@ def test_new_interpreter_runs_whole_upgrade(books):
     assert [node["version"] for node in books("cluster", "show", "books", "--json")[1]["nodes"]] == ["3.4.0"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_version_module_is_imported_only_for_version_option(fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))

@@ -222,6 +222,7 @@ def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pyt
     assert [find_overlong_lines(frame.plain, 80) for frame in session.frames] == [[]] * len(session.frames)
 
 
+@pytest.mark.long
 def test_keypress_takes_snapshot(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
     with run_in_terminal(

@@ -28,6 +28,7 @@ async def wait_for_operator_or_end(views):
             return str(summary)
 
 
+@pytest.mark.long
 async def test_each_approval_and_final_message_name_kibana_version(views):
     lab, tasks = views.lab, []
     lab.world.create_index(IndexSpec(".kibana_1", 1, 1, 1000))

@@ -297,6 +297,7 @@ def test_node_names_can_contain_spaces_and_unicode(check) -> None:
     assert "\u202e" not in output, "this character would reverse the rest of the line"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_check_of_1000_nodes_needs_at_most_13_requests_and_2_for_its_repository(shardlift) -> None:
     cluster = RestCluster([RestNode(f"data-{at}", zone=f"z{at % 3}") for at in range(1000)], indices=10_000, replicas=3)

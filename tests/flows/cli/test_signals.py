@@ -47,6 +47,7 @@ def test_sigterm_restarts_stopped_node_despite_further_signals(slow, later: sign
     assert list_versions(slow) == ["2.19.4", "2.19.4", "3.4.0"]
 
 
+@pytest.mark.long
 def test_sigterm_works_in_background_job_that_ignores_sigint(slow) -> None:
     args = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-m", "shardlift", *UPGRADE, "--downtime"]
     with Popen(args, stderr=PIPE, text=True) as command:
@@ -118,6 +119,7 @@ def test_server_continues_task_after_command_times_out(slow, fast_home: Path, wo
     assert not (fast_home / "shardlift.runners").exists()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("slow")
 def test_sigterm_prints_json_document() -> None:
     with Popen([sys.executable, "-m", "shardlift", *UPGRADE, "--json"], stdout=PIPE, stderr=PIPE, text=True) as command:

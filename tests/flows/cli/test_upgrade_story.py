@@ -33,6 +33,7 @@ def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(bo
     assert not _INTERNALS.findall(before + end + later)
 
 
+@pytest.mark.long
 def test_task_commands_are_enough_while_an_upgrade_is_pending(books, fast_home: Path) -> None:
     backdate_indices_on_disk(fast_home)
     outputs = [
@@ -146,6 +147,7 @@ def test_result_of_an_upgrade_with_a_snapshot_names_who_started_it(books) -> Non
     assert ("started the upgrade" in detail, detail.startswith("Shardlift")) == (True, False)
 
 
+@pytest.mark.long
 def test_commands_for_a_waiting_path_lead_to_the_one_that_runs_it(books) -> None:
     assert books("cluster", "create", "legacy", "--image", "1.3.20", "--driver", "sim", "--speed", "5000")[0] == 0
     upgrade = ("upgrade", "legacy", "--to", "3.4.0")

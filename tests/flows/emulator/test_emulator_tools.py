@@ -139,6 +139,7 @@ def test_fault_drops_connection_before_or_after_handling_request(css: Emulator, 
 # Initial state and reset
 
 
+@pytest.mark.long
 def test_reset_during_task_restores_initial_state(css: Emulator) -> None:
     def fetch_state() -> list[object]:
         listed = css.call("GET", f"/v1.0/{css.project_id}/clusters")
@@ -157,6 +158,7 @@ def test_reset_during_task_restores_initial_state(css: Emulator) -> None:
     assert wait_for_latest_task(css)["status"] == "SUCCESS"
 
 
+@pytest.mark.long
 def test_same_version_upgrade_always_offers_newer_image(css: Emulator) -> None:
     installed = []
     for _ in range(2):
@@ -221,6 +223,7 @@ def test_node_that_fails_to_start_is_reported_as_unavailable(css: Emulator) -> N
     assert task["failMessage"] in shown["failedReason"]["errorMsg"]
 
 
+@pytest.mark.long
 def test_upgrade_accepts_batch_size(strict: Emulator) -> None:
     start_upgrade(strict, indices_backup_check=False, batch_size=2).raise_for_status()
     task = wait_for_latest_task(strict)
@@ -230,6 +233,7 @@ def test_upgrade_accepts_batch_size(strict: Emulator) -> None:
 # Strict mode: the restrictions of the real service
 
 
+@pytest.mark.long
 def test_strict_mode_rejects_abort_of_running_or_mixed_version_upgrade(strict: Emulator, wording) -> None:
     strict.add_fault("slow", node="2", factor=100)
     strict.add_fault("step", node="1", order=1)
@@ -243,6 +247,7 @@ def test_strict_mode_rejects_abort_of_running_or_mixed_version_upgrade(strict: E
     send_request(strict, "PUT", abort.partition("?")[0]).raise_for_status()
 
 
+@pytest.mark.long
 def test_failed_patch_upgrade_can_be_aborted_only_once(strict: Emulator) -> None:
     strict.add_fault("step", node="1", order=1)
     start_upgrade(strict, indices_backup_check=False).raise_for_status()

@@ -295,12 +295,14 @@ async def test_rollover_during_allocation_hold_does_not_fail_in_place_stop(lab: 
     assert row.status is StepStatus.SUCCESS, row.desc
 
 
+@pytest.mark.long
 async def test_new_shards_do_not_extend_wait_before_stop_without_limit(lab: SimulationLab) -> None:
     row = await run_until_stop(lab, await lab.submit_upgrade(Strategy.AUTO), lambda node: roll_over_onto(lab, node))
     assert "last_started_copy" in row.desc
     assert max(int(name[len("logs-") :]) for name in lab.world.indices if name.startswith("logs-")) < 1000
 
 
+@pytest.mark.long
 @pytest.mark.lab(replicas=0, drain_timeout_s=2000)
 async def test_error_after_each_stall_does_not_restart_evacuation_forever(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade()

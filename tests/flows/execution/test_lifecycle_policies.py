@@ -67,6 +67,7 @@ async def test_node_stops_after_its_short_force_merge(lab: SimulationLab) -> Non
     assert find_merging_nodes(lab.world) == set()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_long_force_merge_is_interrupted_with_a_note(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
@@ -109,6 +110,7 @@ async def test_pinned_index_delays_no_node_that_lacks_a_copy(lab: SimulationLab)
     assert "shrinking" not in describe_step(task, task.total[0], SubStep.SAFETY_CHECK)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_task_continues_past_a_stuck_shrink_until_it_reaches_the_last_copy(lab: SimulationLab, wording) -> None:
     manage(lab, "index-1")
@@ -154,6 +156,7 @@ async def test_pin_follows_a_node_that_rejoins_with_a_new_id(lab: SimulationLab)
     assert old_id != lab.world.indices["index-0"].settings[ILM_PIN] == node.node_id
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_lost_responses_do_not_restart_the_wait_for_a_merge(lab: SimulationLab) -> None:
     await lab.submit_upgrade(Strategy.IN_PLACE)

@@ -63,6 +63,7 @@ async def test_approval_names_a_pin_that_idle_ism_cannot_release(lab, wording) -
     assert [approve.confirmation, *(f"{step.title}: {step.text}" for step in summary.steps)] == wording
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_idle_time_of_ism_excludes_when_the_canary_was_down(lab) -> None:
     manage_with_ism(lab.world, "index-1")

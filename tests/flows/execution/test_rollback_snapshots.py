@@ -102,6 +102,7 @@ async def test_snapshot_from_before_upgrade_remains_a_way_back(lab: SimulationLa
         await lab.service.snapshots.delete(lab.cluster, "before")
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_rollback_rotates_despite_crash_at_every_step(lab: SimulationLab) -> None:
     rollback = await submit_rollback(lab, "abandoned")
     await lab.crash_at_every_step(rollback.id)

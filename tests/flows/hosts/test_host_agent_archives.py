@@ -57,6 +57,7 @@ def test_version_switch_replaces_binaries_and_keeps_node_files(host: AgentShell)
         assert host.run(f"{SETUP} version={version}; {SHOW_STATE}").split() == build_expected_state(version)
 
 
+@pytest.mark.long_cases("8.19.0")
 @pytest.mark.parametrize("then", [NEW, OLD])
 def test_interrupted_archive_installation_can_be_resumed_or_reverted(host: AgentShell, then: str) -> None:
     """An interruption can leave even the engine's executable missing, which is the first file that is checked.

@@ -65,6 +65,7 @@ async def test_client_of_large_cluster_reads_plugins_once_and_parts_of_the_routi
         assert sum("plugins" in request.path for request in fake.requests) == 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_cli_upgrades_the_fake_with_supported_requests() -> None:
     executable = Path(sys.executable).with_name("shardlift")

@@ -54,6 +54,7 @@ def run_suite(tmp_path):
     return run
 
 
+@pytest.mark.long
 def test_parts_do_each_piece_of_work_once(run_suite, capfd):
     assert [run_suite(PART) for _ in ALL] == [(0, [work]) for work in ALL]
     assert "2 of 2" not in capfd.readouterr().out
@@ -71,6 +72,7 @@ def test_failed_test_fails_its_part_and_is_repeated_last(run_suite):
     assert run_suite() == (0, ["0", "1", "first"])
 
 
+@pytest.mark.long
 def test_any_edit_repeats_all_tests(run_suite, tmp_path):
     assert [run_suite("-n1"), run_suite("-n1")] == [(0, ALL), (0, [])]
     for name in ("test_suite.py", "untracked.py"):

@@ -37,6 +37,7 @@ async def test_one_snapshot_covers_all_originals(lab) -> None:
     assert lab.world.indices.keys().isdisjoint(ORIGINALS)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_snapshot_that_is_too_old_at_its_end_is_followed_by_one_more(lab) -> None:
     slow_down_snapshots(lab, 1.1 * HOUR_S)

@@ -57,6 +57,7 @@ async def add_task(
     return cluster.id
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_overload_postpones_only_unstarted_tasks(lab: SimulationLab) -> None:
     task, leases = await lab.submit_upgrade(policy=Policy(by_hand=True)), SlowLeases(lab)
     async with run_loops(lab.service, replace(lab.make_runner(), leases=leases), Loops.RUNNER):

@@ -85,6 +85,7 @@ def assert_ignoring_is_harmless(seed: int, template: Path) -> None:
     assert (result.outcome, result.retries) == (expected.outcome, expected.retries)
 
 
+@pytest.mark.long_cases("3", "6")
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_no_set_of_ignored_rules_weakens_a_safeguard(seed: int, template: Path) -> None:
     assert_ignoring_is_harmless(seed, template)

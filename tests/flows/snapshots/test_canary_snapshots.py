@@ -141,6 +141,7 @@ async def test_snapshot_counts_although_failure_had_lifted_exclusion(lab: Simula
     assert (await fetch_ended_snapshot(lab)).can_restore_into(OLD.version)
 
 
+@pytest.mark.long
 @pytest.mark.lab(images=(OLDEST, OLD, NEW), runs=OLDEST, indices=0)
 async def test_snapshot_during_second_hop_is_for_version_in_between(lab: SimulationLab) -> None:
     request = UpgradeRequest(lab.cluster.id, NEW.reference, Strategy.IN_PLACE, policy=CANARY, snapshot=False)
@@ -182,6 +183,7 @@ async def test_refused_before_wait_and_after_approval(lab: SimulationLab) -> Non
         await start_snapshot(lab)
 
 
+@pytest.mark.long_cases("postgresql")
 @pytest.mark.databases
 async def test_error_reaches_client_and_task_keeps_waiting(lab: SimulationLab, task: Task) -> None:
     async with hold_lease_in_runner(lab):

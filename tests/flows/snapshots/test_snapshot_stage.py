@@ -147,6 +147,7 @@ async def test_snapshot_waits_for_the_window_which_can_be_changed_until_then(lab
     assert len(lab.world.snapshots) == 1
 
 
+@pytest.mark.long_cases("fresh", "too old twice")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("durations_h", "count"), [((0.9,), 1), ((1.1,), 2), ((1.1, 1.1), 2)], ids=["fresh", "too old", "too old twice"]
@@ -158,6 +159,7 @@ async def test_snapshot_that_is_too_old_at_its_end_is_followed_by_one_more(lab, 
     assert len(lab.world.snapshots) == count
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_window_that_closes_during_the_snapshot_costs_one_more_when_it_opens(lab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(windows=(Window.parse("01:00-02:30"),)))

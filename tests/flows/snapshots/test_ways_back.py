@@ -65,6 +65,7 @@ async def test_snapshot_of_every_second_index_is_offered_with_the_exact_gap(view
     assert "50 indices are in no snapshot" in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
 
 
+@pytest.mark.long
 @two_hops
 async def test_rejected_hop_keeps_its_renamed_indices_and_its_snapshots_in_every_view(views) -> None:
     lab = views.lab
@@ -100,6 +101,7 @@ async def test_snapshot_that_the_operator_took_between_hops_is_offered(views) ->
     assert list_ways_back(summary)[-1] == (IMAGES[1].reference, ["between"])
 
 
+@pytest.mark.long
 @two_hops
 async def test_report_of_a_path_starts_with_its_first_hop(views) -> None:
     lab = views.lab

@@ -78,6 +78,7 @@ PENDING = {
     "secret-commands": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
 }
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
+LONG_ON_POSTGRESQL = pytest.mark.long_cases("postgresql-*")
 
 
 def resume_work_of(commits: tuple[str, ...]) -> pytest.MarkDecorator:
@@ -225,12 +226,14 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
     }
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_upgrade_path_interrupted_in_second_hop_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "second-hop"):
         await _wait_for_path_success(service, "second-hop", OS_2)
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_upgrade_path_continues_after_failed_upgrade_is_retried(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-hop"):
@@ -238,6 +241,7 @@ async def test_upgrade_path_continues_after_failed_upgrade_is_retried(commit: st
         await _wait_for_path_success(service, "failed-hop", OS_2)
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_blocked_upgrade_path_continues_after_reindex_is_allowed(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "blocked-hop"):
@@ -246,6 +250,7 @@ async def test_blocked_upgrade_path_continues_after_reindex_is_allowed(commit: s
         await _wait_for_path_success(service, "blocked-hop", OS_3)
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_group_upgrade_resumes_in_order_with_original_options(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "group-1", "group-2"):
@@ -258,6 +263,7 @@ async def test_group_upgrade_resumes_in_order_with_original_options(commit: str,
             assert (snapshots[0].observed.version, snapshots[0].observed.state) == ("2.19.4", SnapshotState.SUCCESS)
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
@@ -272,6 +278,7 @@ async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path)
         assert (plan.rebuilds, plan.findings) == ((), ())
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_PATHS)
 async def test_upgrade_path_completes_interrupted_index_rebuild(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
@@ -310,6 +317,7 @@ async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]
     assert await _fetch_claims(service, name) == {}
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_RECOVERIES)
 async def test_rollback_data_can_be_restored(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "rollback-data"):
@@ -325,6 +333,7 @@ async def test_rollback_data_can_be_finalized(commit: str, fast_home: Path) -> N
         assert (await service.load_cluster("rollback-data")).kept is None
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_RECOVERIES)
 async def test_failed_rollback_succeeds_after_retry(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-rollback"):
@@ -332,6 +341,7 @@ async def test_failed_rollback_succeeds_after_retry(commit: str, fast_home: Path
         await _assert_recovered(service, "failed-rollback", [SUCCESS, SUCCESS])
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_RECOVERIES)
 async def test_waiting_canary_can_be_approved(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):
@@ -339,6 +349,7 @@ async def test_waiting_canary_can_be_approved(commit: str, fast_home: Path) -> N
         await _wait_for_task_success(service, "waiting-canary")
 
 
+@LONG_ON_POSTGRESQL
 @resume_work_of(WITH_RECOVERIES)
 async def test_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):

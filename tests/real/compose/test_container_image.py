@@ -29,6 +29,7 @@ def run_line(docker, project):
     docker.run("rmi", "shardlift", check=False)
 
 
+@pytest.mark.long
 def test_upgrade_continues_in_new_container_after_kill(docker, project, run_line):
     def run_shardlift(arguments):
         output = docker.run(

@@ -7,13 +7,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.real_hosts.books import HOSTS, INSTALL, BooksCluster, install_opensearch_node, provision_cluster
+from tests.support.real_hosts.default_elasticsearch import build_default_debs
 from tests.support.real_hosts.fixtures import run_test_hosts
 from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST, CreateCluster
 from tests.support.real_hosts.rack import Rack
 
 
 @pytest.fixture(scope="session")
-def rack() -> Iterator[Rack]:
+def rack(request: pytest.FixtureRequest) -> Iterator[Rack]:
+    if any(item.get_closest_marker("long") for item in request.session.items):
+        build_default_debs()
     with run_test_hosts(full=False) as running:
         yield running
 

@@ -95,7 +95,7 @@ async def test_cluster_is_compared_and_upgraded_with_apt_after_rejection(
 ) -> None:
     """One host has a package hold, one has no package repository, and all have an extra plugin.
 
-    `test_default_elasticsearch.py` covers the rehearsal, which would start each node once more.
+    The long test in `test_default_elasticsearch.py` covers the rehearsal, which would start each node once more.
     """
     shared = f"{BACKUPS}/{tmp_path.parent.name}-{tmp_path.name}"
     mount = f"sudo mkdir -p {shared} '{_REPOSITORY}' && sudo mount --bind {shared} '{_REPOSITORY}'"

@@ -38,8 +38,8 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
     """
     needs.require_root()
     build_fake_releases()  # the hosts' network is isolated, so download everything first
-    build_default_debs()
     if full:
+        build_default_debs()
         build_full_debs()
         build_all_packages()
         build_early_elasticsearch_debs()

@@ -88,6 +88,7 @@ def test_completion_index_is_up_to_date(monkeypatch):
     assert is_current, "run `make docs`"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_index_agrees_with_typer_for_every_command_and_option(books, complete):
     for command, entry in json.loads(INDEX_FILE.read_text("utf-8")).items():

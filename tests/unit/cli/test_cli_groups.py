@@ -29,6 +29,7 @@ def list_tasks(shardlift, name: str) -> list[dict]:
     return shardlift("task", "list", name, "--json")[1]["tasks"]
 
 
+@pytest.mark.long
 def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -> None:
     code, group, err = two("upgrade", "staging", "prod", *TO, "--watch", "--json")
     assert (code, group["status"], err.count(NO_SERVER_NOTICE)) == (0, "SUCCESS", 1)

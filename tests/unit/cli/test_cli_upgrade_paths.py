@@ -112,6 +112,7 @@ def test_watching_blocked_upgrade_path_shows_how_to_continue(books, wording) -> 
     assert err == "", "no unfinished task remains"
 
 
+@pytest.mark.long
 def test_watching_blocked_upgrade_path_reruns_checks(books) -> None:
     assert books("upgrade", "books", "--to", "opensearch:2.19.4", "--yes", "--watch")[0] == 1
     assert books("reindex", "books", "--for", "opensearch:2.19.4", "--yes")[0] == 0

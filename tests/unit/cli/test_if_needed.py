@@ -137,6 +137,7 @@ def test_refuses_unmanaged_node_with_different_version(shardlift) -> None:
         assert (code, "data-3" in error) == (3, True)
 
 
+@pytest.mark.long
 def test_group_skips_upgraded_clusters_and_waits_for_running_tasks(books) -> None:
     for name in ("maps", "news"):
         create_cluster(books, name)
@@ -158,6 +159,7 @@ def test_group_does_not_start_if_one_upgrade_was_aborted(books) -> None:
     assert (books("upgrade", "maps", "books", *TO, "--if-needed")[0], list_tasks(books, "maps")) == (3, [])
 
 
+@pytest.mark.long
 def test_watch_until_approval_exits_at_each_canary_in_upgrade_path(shardlift) -> None:
     create_cluster(shardlift, "books")
     until = ("--watch", "--until", "approval", "--json")

@@ -30,6 +30,7 @@ def pending(books, fast_home) -> tuple[str, ...]:
     return ("upgrade", "books", *TO, "--reindex", "--yes")
 
 
+@pytest.mark.long
 def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted: str, pending) -> None:
     code, path, _ = books(*pending, "--json", submit_only=True)
     assert (code, path["status"], [path[name] for name in TASK_FIELDS if name != "status"]) == (
@@ -62,6 +63,7 @@ def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restar
     assert books("task", "watch", "books", "--json")[1]["task_id"] == later != restarted
 
 
+@pytest.mark.long
 def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books, pending) -> None:
     assert books(*pending, "--via", "3.3.2", submit_only=True)[0] == 0
     code, error, _ = books("task", "show", "books", "--json")
@@ -72,6 +74,7 @@ def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books, pending) -> 
         assert (code, path["hop"], path["hops"][hops - 1]["task_id"]) == (0, hops, task["task_id"])
 
 
+@pytest.mark.long
 def test_task_watch_runs_earlier_clusters_in_group_first(books) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0
     assert books("upgrade", "books", "maps", *TO, submit_only=True)[0] == 0
@@ -79,6 +82,7 @@ def test_task_watch_runs_earlier_clusters_in_group_first(books) -> None:
     assert (code, task["cluster_name"], task["status"]) == (0, "maps", "SUCCESS")
 
 
+@pytest.mark.long_cases("options2", "options3")
 @pytest.mark.parametrize("options", [(), ("--no-snapshot",), ("--via", "3.3.2", "--yes"), ("maps",)])
 def test_upgrade_json_always_has_documented_fields(books, options) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0

@@ -328,6 +328,7 @@ def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
         assert termios.tcgetattr(file) == original
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_watch_continues_upgrade_path_after_blocker_is_fixed(shardlift, wording) -> None:
     options = ("--driver", "sim", "--image", "opensearch:1.3.20", "--data", "1MiB", "--indices", "1", "--speed", "5000")

@@ -135,6 +135,7 @@ def test_sampler_accounts_for_every_line_and_keeps_line_numbers(cuts: list[tuple
         assert not lines[number - 1].startswith("GET"), "only log lines are sampled"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_memory_use_does_not_grow_with_log_size(tmp_path: Path) -> None:
     def measure_peak_bytes(count: int) -> int:

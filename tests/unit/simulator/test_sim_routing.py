@@ -90,6 +90,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=15)
 @given(steps)
