@@ -1,8 +1,10 @@
 """A pytest plugin for the tiers of tests.
 
-It fails a test of `make test` that is skipped or has a prerequisite other than Python, and applies `long_cases`.
+It fails a test of `make test` that is skipped or has a prerequisite other than Python. It also adds the markers
+`long` and `virtual_time`, by which CI selects tests.
 """
 
+import inspect
 from collections.abc import Generator
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -14,6 +16,13 @@ _DIRECTORIES = tuple(Path(__file__).parents[1] / name for name in ("unit", "flow
 
 def _is_in_fast_tier(item: pytest.Item) -> bool:
     return any(map(item.path.is_relative_to, _DIRECTORIES)) and item.get_closest_marker("slow") is None
+
+
+def _runs_in_virtual_time(item: pytest.Item) -> bool:
+    """A PostgreSQL server always runs in real time."""
+    if not getattr(item.module, "VIRTUAL_TIME", False) or not inspect.iscoroutinefunction(item.function):
+        return False
+    return not hasattr(item, "callspec") or item.callspec.params.get("on_database") != "postgresql"
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -31,3 +40,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         marker = item.get_closest_marker("long_cases")
         if marker and any(fnmatchcase(item.callspec.id, pattern) for pattern in marker.args):
             item.add_marker(pytest.mark.long)
+        if _runs_in_virtual_time(item):
+            item.add_marker(pytest.mark.virtual_time)
