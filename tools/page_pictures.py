@@ -42,7 +42,6 @@ def take_screenshots(site: WebUiServer, directory: Path) -> None:
         page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes")
         click_button(page, "Start the upgrade")
         wait_for_headline(page, "approval: the canary")
-        click_button(page, "Open the upgrade")
         expect(page.locator("#log")).to_be_visible(timeout=_TIMEOUT_MS)
         page.wait_for_timeout(15_000)
         page.screenshot(path=directory / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})
