@@ -25,6 +25,26 @@ def _runs_in_virtual_time(item: pytest.Item) -> bool:
     return not hasattr(item, "callspec") or item.callspec.params.get("on_database") != "postgresql"
 
 
+def _get_long_patterns(item: pytest.Item) -> tuple[str, ...]:
+    marker = item.get_closest_marker("long_cases")
+    return marker.args if marker else ()
+
+
+def _matches(item: pytest.Item, pattern: str) -> bool:
+    return fnmatchcase(item.callspec.id, pattern)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(collector: pytest.Collector, name: str) -> Generator[None, object, object]:
+    """Report a pattern of `long_cases` that matches no case. A test has all of its cases only with `--postgresql`."""
+    cases = yield
+    if isinstance(cases, list) and cases and collector.config.getoption("postgresql"):
+        for pattern in _get_long_patterns(cases[0]):
+            if not any(_matches(case, pattern) for case in cases):
+                raise collector.CollectError(f"{name} has no case that matches long_cases({pattern!r})")
+    return cases
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
@@ -37,8 +57,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        marker = item.get_closest_marker("long_cases")
-        if marker and any(fnmatchcase(item.callspec.id, pattern) for pattern in marker.args):
+        if any(_matches(item, pattern) for pattern in _get_long_patterns(item)):
             item.add_marker(pytest.mark.long)
         if _runs_in_virtual_time(item):
             item.add_marker(pytest.mark.virtual_time)
