@@ -124,6 +124,7 @@ def get_example_value(schema: dict[str, Any]) -> object:
     return {"integer": 1, "number": 1, "boolean": True, "array": [], "object": {}}.get(str(schema.get("type")), NEW)
 
 
+@pytest.mark.long
 def test_malformed_requests_cause_no_server_errors(live: LiveServer) -> None:
     """Each API has one body parser, so only the two upgrade endpoints get every malformed body. Others get one each."""
     faults: list[str] = []

@@ -50,6 +50,7 @@ def test_remote_command_does_not_import_slow_libraries(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_local_command_imports_only_required_routes(fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     list_imported_modules("cluster", "list", "--json")  # creates the database

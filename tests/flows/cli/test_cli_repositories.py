@@ -63,7 +63,7 @@ def test_check_by_url_shows_the_plan_if_only_a_repository_is_missing(shardlift) 
     assert all(part in out for part in ("PUT _snapshot/shardlift ", "--no-snapshot", "Plan: 3 nodes"))
 
 
-@pytest.mark.long_cases("elasticsearch")
+@pytest.mark.long
 @pytest.mark.parametrize("is_elasticsearch", [False, True], ids=["opensearch", "elasticsearch"])
 def test_each_snapshot_of_a_large_repository_costs_an_upgrade_only_its_name(shardlift, is_elasticsearch) -> None:
     def count_snapshot_bytes(name: str, snapshots: int) -> int:

@@ -238,6 +238,7 @@ def test_emulate_command_serves_cluster_and_cleans_up(tmp_path, monkeypatch, cap
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_sigterm_during_startup_removes_state_directory():
     command = [sys.executable, "-m", "shardlift", "emulate"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:

@@ -92,6 +92,7 @@ async def test_snapshot_right_after_rollback_is_safe(lab: SimulationLab) -> None
     assert await fetch_state(lab) is SummaryState.UPGRADABLE
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_snapshot_from_before_upgrade_remains_a_way_back(lab: SimulationLab) -> None:
     await take_external_snapshot(lab, "before")
     await upgrade_and_roll_back(lab, "abandoned")
@@ -111,6 +112,7 @@ async def test_rollback_rotates_despite_crash_at_every_step(lab: SimulationLab) 
     assert "new snapshots go to the subdirectory" in (await lab.assert_success(rollback.id)).fail_message
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_rollback_waits_for_snapshot_that_starts_before_rotation(lab: SimulationLab) -> None:
     def start_snapshot(*point: str) -> None:
         if point == ("after", "register_again", "shardlift") and "early" not in lab.world.saved_indices:
@@ -166,6 +168,7 @@ async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
     assert list(snapshots.get_stored_snapshots(lab.world, rotation.archive)) == ["reused"]
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_repository_unused_by_new_version_needs_no_rotation(lab: SimulationLab) -> None:
     await take_external_snapshot(lab, "before")
     assert (await upgrade_and_roll_back(lab)).fail_message is None
@@ -184,6 +187,7 @@ async def test_deleting_all_unsafe_snapshots_makes_repository_safe(lab: Simulati
     assert await fetch_unsafe_flags(lab) == {"before": False, "after": False}
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_second_rollback_rotates_again(lab: SimulationLab) -> None:
     await upgrade_and_roll_back(lab, "first")
     await take_external_snapshot(lab, "between")
@@ -192,6 +196,7 @@ async def test_second_rollback_rotates_again(lab: SimulationLab) -> None:
     assert await fetch_unsafe_flags(lab) == {"after": False, "between": False}
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_snapshot_schedule_keeps_last_safe_snapshot_until_rotation(lab: SimulationLab) -> None:
     async def advance_days(days: int) -> dict[str, bool]:
         for _ in range(days):
@@ -253,6 +258,7 @@ async def test_repository_with_mounted_index_is_not_rotated(lab: SimulationLab, 
     assert await fetch_unsafe_flags(lab) == {"cold": False, "abandoned": True}
 
 
+@pytest.mark.long_cases("postgresql")
 async def test_restore_form_marks_an_unsafe_snapshot_and_offers_a_safe_one(lab: SimulationLab) -> None:
     await take_external_snapshot(lab, "before")
     await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)

@@ -94,6 +94,7 @@ def pages() -> Iterator[StubApp]:
     stub.released.set()
 
 
+@pytest.mark.long
 async def test_idle_connections_do_not_block_api_or_upgrade(fast_home: Path) -> None:
     """Open 200 connections to a server that is limited to 64 open files. Half of them send incomplete headers."""
     async with open_simulated_service(fast_home) as service:

@@ -82,7 +82,7 @@ def test_server_leaves_no_password(traces: Traces, place: str) -> None:
     assert PASSWORD not in traces.texts[place]
 
 
-@pytest.mark.long_cases("project-*")
+@pytest.mark.long_cases("project-*", "administrator-scripted", "viewer-hooked")
 @pytest.mark.parametrize("name", CLUSTERS)
 @pytest.mark.parametrize("level", ["viewer", "project", "administrator"])
 async def test_no_route_or_page_shows_a_password(home: Path, name: str, level: str) -> None:

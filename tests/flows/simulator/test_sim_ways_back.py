@@ -12,7 +12,7 @@ __all__ = ["template"]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long_cases("aborted after a rebuild", "repeated upgrade")
+@pytest.mark.long_cases("aborted after a rebuild", "repeated upgrade", "a node is on the target already")
 @pytest.mark.parametrize(
     "seed",
     [7_000_008, 7_000_088, 7_000_091, 7_000_162],

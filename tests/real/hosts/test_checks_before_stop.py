@@ -69,6 +69,7 @@ def test_mount_inside_data_dir_blocks_upgrade_and_rollback(
             assert fetch_node_versions(books) == [version]
 
 
+@pytest.mark.long
 def test_nested_mount_or_package_lock_blocks_canary_rejection(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,7 +24,8 @@ printf '%s\\n' name={PLUGIN} version={VERSION}.0 opensearch.version={VERSION} >p
 """
 
 
-@pytest.mark.parametrize("kind", ["deb", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("rpm", "archive"))])
+@pytest.mark.parametrize("kind", ["deb", "rpm", "archive"])
+@pytest.mark.long
 def test_upgrade_carries_certificate_and_rollback_restores_files(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

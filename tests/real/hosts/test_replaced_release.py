@@ -15,7 +15,8 @@ _NO_REPLICAS = {"settings": {"number_of_replicas": 0}}
 _UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
 
 
-@pytest.mark.parametrize("engine", ["fake", pytest.param("real", marks=pytest.mark.long)])
+@pytest.mark.parametrize("engine", ["fake", "real"])
+@pytest.mark.long
 def test_version_mismatch_blocks_restart_but_allows_upgrade_and_rollback(
     engine: str,
     create_cluster: CreateCluster,

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.support.browser.gallery import Gallery, format_node_name, make_closed_window, wait_for_condition
@@ -126,6 +127,7 @@ def test_full_upgrade_workflow_in_browser(site: WebUiServer, context: BrowserCon
     expect_headline(page, "shelf can be upgraded to OpenSearch 3.4.0 now")
 
 
+@pytest.mark.long
 def test_action_is_required_for_down_node_but_not_maintenance_window(
     site: WebUiServer, context: BrowserContext
 ) -> None:
@@ -164,6 +166,7 @@ def test_action_is_required_for_down_node_but_not_maintenance_window(
     assert fetch_node_versions(site, "books") == ["3.8.0"] * 3
 
 
+@pytest.mark.long
 def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer, context: BrowserContext) -> None:
     site.add_cluster("mail", "elasticsearch:7.17.28", 3, {"speed": 200})
     page = site.sign_in(context, "/clusters/mail/upgrade")
@@ -186,6 +189,7 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     assert fetch_node_versions(site, "mail") == ["9.2.8"] * 3
 
 
+@pytest.mark.long
 def test_group_upgrade_keeps_order_across_server_restart(site: WebUiServer, context: BrowserContext) -> None:
     for name in ("east", "north", "west"):
         site.add_default_cluster(name)
@@ -215,6 +219,7 @@ def test_group_upgrade_keeps_order_across_server_restart(site: WebUiServer, cont
     expect(page.locator("tr", has_text="Start the upgrade of a group")).to_contain_text(["east", "west"])
 
 
+@pytest.mark.long
 def test_maintenance_operations_work_and_appear_in_audit_log(site: WebUiServer, context: BrowserContext) -> None:
     """Covers starting a dead node, a snapshot, a restart, a replacement and a zone migration."""
     site.add_cluster("books", "opensearch:2.19.4", 6, {"speed": 200})
@@ -260,6 +265,7 @@ def test_maintenance_operations_work_and_appear_in_audit_log(site: WebUiServer, 
     )
 
 
+@pytest.mark.long
 def test_old_index_finding_links_to_rebuild_page(site: WebUiServer, context: BrowserContext) -> None:
     """After an upgrade to Elasticsearch 8, indices created by version 7 are too old for version 9."""
     site.add_cluster("mail", "elasticsearch:7.17.28", 3, {"speed": 1000})
@@ -302,6 +308,7 @@ def set_tab_visibility(page: Page, *, visible: bool) -> None:
     )
 
 
+@pytest.mark.long
 def test_ten_tabs_reconnect_after_server_restart(site: WebUiServer, context: BrowserContext) -> None:
     """Background tabs disconnect, because browsers allow only six connections. A tab catches up once it is visible."""
     path = Gallery(site).approval()
@@ -380,6 +387,7 @@ def test_cross_site_sign_in_form_is_rejected(site: WebUiServer, context: Browser
     assert page.evaluate("document.documentElement.scrollWidth") <= 320
 
 
+@pytest.mark.long
 def test_start_button_is_below_options_on_mobile(site: WebUiServer, context: BrowserContext) -> None:
     page = site.sign_in(context, Gallery(site, 20).ready())
     page.set_viewport_size({"width": 375, "height": 700})

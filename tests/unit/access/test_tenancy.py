@@ -87,6 +87,7 @@ def fill_path_template(template: str, project_id: str, cluster: str, task_id: st
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases("postgresql")
 async def test_id_from_other_project_is_treated_as_unknown(fast_home: Path) -> None:
     async with open_tenants(fast_home) as tenants:
         templates = await list_resource_endpoints(tenants)

@@ -148,6 +148,7 @@ def generate_requests(
 
 @pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="session")
+@pytest.mark.long
 async def test_api_handles_long_input_in_linear_time(api: ApiClient) -> None:
     """Send long text in every request field, without side effects.
 

@@ -82,6 +82,7 @@ async def test_server_does_not_migrate_while_older_command_is_running(old_home: 
     assert _read_schema_version(old_home / "shardlift.db") == "0007"
 
 
+@pytest.mark.long
 def test_processes_that_start_together_all_open_database(old_home: Path) -> None:
     command = (sys.executable, "-m", "shardlift", "project", "list")
     processes = [subprocess.Popen(command, env={**os.environ, "SHARDLIFT_HOME": str(old_home)}) for _ in range(4)]
