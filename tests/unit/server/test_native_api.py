@@ -60,9 +60,16 @@ async def test_cluster_detail_includes_live_node_status(world: ApiProject) -> No
     states = [(node["pid"] is not None, node["version"], node["answers"]) for node in body["nodes"]]
     assert states == [(True, "2.19.4", True), (False, None, False), (True, "2.19.4", True)]
     assert body["nodes"][0]["url"] == f"http://{world.cluster.nodes[0].address}:9200"
-    assert (await world.call("GET", f"/api/v1/clusters/{world.cluster.name}")).json() == body
     (listed,) = (await world.call("GET", "/api/v1/clusters")).json()["clusters"]
     assert [node["answers"] for node in listed["nodes"]] == [None] * 3
+
+
+async def test_cluster_is_found_by_name_or_id(world: ApiProject) -> None:
+    await world.service.monitor.read(world.cluster, timeout_s=60)
+    by_id = (await world.call("GET", make_cluster_path(world))).json()
+    by_name = (await world.call("GET", f"/api/v1/clusters/{world.cluster.name}")).json()
+    del by_id["summary"], by_name["summary"]  # it follows the cluster's load, which each request may read again
+    assert by_name == by_id
     for ref in (str(uuid4()), "%00", "x" * 500):
         assert_error(await world.call("GET", f"/api/v1/clusters/{ref}"), 404, "CSS.0016")
 
