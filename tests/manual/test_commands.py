@@ -12,9 +12,12 @@ from tests.support.manual_scripts import build_page_script, extract_shell_blocks
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
+# test_responses.py runs the commands of these pages, and also compares their responses.
+PAGES_WITH_RESPONSES = (ROOT / "README.md", ROOT / "docs/css.md")
+SCRIPT_PAGES = [page for page in PAGES if page not in PAGES_WITH_RESPONSES and build_page_script(page)]
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if build_page_script(page)], ids=lambda page: page.name)
+@pytest.mark.parametrize("page", SCRIPT_PAGES, ids=lambda page: page.name)
 def test_documented_commands_succeed(page: Path, tmp_path: Path, fast_home: Path) -> None:
     code, output = run_script(build_page_script(page), tmp_path, fast_home)
     assert code == 0, output[-6000:]
