@@ -25,6 +25,7 @@ from tests.support.real_hosts.upgrades import RestartingServer, fetch_task_from_
 NAME = "shop"
 OWNER = 4321  # the user `ops`
 _TIMEOUT_S = 1200
+_START_POLL_S = 1  # each poll runs `docker`, which takes CPU time from the starting engine
 
 
 @dataclass
@@ -71,7 +72,9 @@ class SampleProject:
 
     def start_services(self) -> None:
         self.run_compose("up", "-d")
-        self.wait_for(lambda: self.is_serving() or self.inspect(self.nodes[0])["RestartCount"])
+        self.wait_for(
+            lambda: self.is_serving() or self.inspect(self.nodes[0])["RestartCount"], interval_s=_START_POLL_S
+        )
         assert self.is_serving(), self.run_compose("logs", "--tail=40")
 
     def inspect(self, service: str) -> dict[str, Any]:
@@ -198,11 +201,11 @@ class SampleProject:
     def wait_until_serving(self) -> None:
         self.wait_for(self.is_serving)
 
-    def wait_for(self, condition: Callable[[], object], timeout_s: float = 300) -> None:
+    def wait_for(self, condition: Callable[[], object], timeout_s: float = 300, interval_s: float = 0.2) -> None:
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             assert time.monotonic() < deadline_s, self.run_compose("logs", "--tail=40")
-            time.sleep(0.2)
+            time.sleep(interval_s)
 
     def assert_refused(self, value: str, *arguments: str, code: int = 3) -> str:
         """Assert that the command fails and names `value`, without restarting a container or changing a file."""
