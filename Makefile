@@ -73,7 +73,7 @@ test-flows: $(STAMP)
 test-docs: $(STAMP)
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
-# tests with real programs: an index rebuild, PostgreSQL, attacks, API fuzzing, alert rules, the wheel, and test-page
+# tests with real programs: an index rebuild, PostgreSQL, attacks, API fuzzing, alert rules, the wheel, and part of test-page
 test-real: $(STAMP)
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
@@ -116,7 +116,7 @@ test-docker: $(STAMP)
 # the seeds that once found a bug pass, and workers take over from failed ones
 test-safety: $(STAMP)
 	@$(PROGRAMS) postgresql
-	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -k "not detects_injected" -n auto --dist worksteal $(COSTS) $(ARGS)
+	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -k "not detects_injected" -m "not long" -n auto --dist worksteal $(COSTS) $(ARGS)
 
 test-long: ## one of the long suites that CI omits (SUITE=hosts), or all of them, which takes many hours
 ifneq ($(origin SUITE),undefined)
@@ -148,7 +148,7 @@ test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all t
 # the tests that are marked `long`: more releases, package types and seeds, and expensive tests of views and costs; needs root
 # The hosts need their own run, because their tests stay in the hosts' network.
 test-repeats: $(STAMP)
-	@$(PROGRAMS) git openssl postgresql ssh
+	@$(PROGRAMS) git openssl postgresql ssh chromium
 	@$(PYTEST) tests/unit tests/flows tests/real --ignore tests/real/hosts -m long --postgresql -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
 

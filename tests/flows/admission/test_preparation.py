@@ -136,6 +136,7 @@ async def test_request_without_deadline_rechecks_cluster_after_preparation(slow:
 
 @pytest.mark.slow
 @pytest.mark.databases
+@pytest.mark.long_cases("postgresql")
 async def test_short_request_deadline_defers_preparation_to_task(slow: SimulationLab, wording) -> None:
     start_s = slow.clock.elapsed_s()
     task = await upgrade_with_deadline(slow, RequestDeadline(0.5))

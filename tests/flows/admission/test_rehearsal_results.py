@@ -61,6 +61,7 @@ async def start_in_web_ui(views: ClusterViews, **form: str) -> tuple[str, str]:
 
 @pytest.mark.databases
 @pytest.mark.parametrize("deadline_s", [3600, 1], ids=["prepared by the request", "prepared by the task"])
+@pytest.mark.long_cases("postgresql-*")
 async def test_inconclusive_rehearsal_stays_in_the_task(views: ClusterViews, deadline_s: float) -> None:
     set_rehearsal_result(views, _INCONCLUSIVE)
     request = RestartRequest(views.lab.cluster.id, rehearse=True)

@@ -62,6 +62,7 @@ def test_local_command_imports_only_required_routes(fast_home, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_status_of_adopted_cluster_imports_no_driver_and_no_planner(shardlift):
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)], http_address="127.0.0.1:9")
     with serve_cluster(cluster) as url:

@@ -264,6 +264,7 @@ def test_keypress_rejects_canary(books: Call, fast_home: Path, monkeypatch: pyte
         assert (code, repeated["task_id"]) == (0, rejection["task_id"])
 
 
+@pytest.mark.long
 def test_approval_prompt_ends_on_signal_or_external_approval(books: Call, fast_home: Path, wording) -> None:
     watch = ["task", "watch", "books"]
     with start_server() as server:

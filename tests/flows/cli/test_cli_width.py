@@ -152,7 +152,7 @@ def test_output_width_scenarios_cover_every_command(monkeypatch):
     assert missing == EXCLUDED_COMMANDS.keys()
 
 
-@pytest.mark.long_cases("paths", "rollback")
+@pytest.mark.long_cases("paths", "rollback", "tasks")
 @pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_output_fits_80_columns_without_internal_terms(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811

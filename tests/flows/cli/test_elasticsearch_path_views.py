@@ -46,6 +46,7 @@ async def test_each_approval_and_final_message_name_kibana_version(views):
 
 
 @pytest.mark.parametrize("reindex", [False, True])
+@pytest.mark.long
 async def test_waiting_path_offers_write_block_for_index_without_source(views, reindex):
     views.lab.world.indices["index-0"].mappings = {"_source": {"enabled": False}}
     await start_path(views.lab, reindex=reindex)

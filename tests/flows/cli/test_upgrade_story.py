@@ -21,6 +21,7 @@ def read_output(books, *words: str, code: int = 0, submit_only: bool = False) ->
     return " ".join((err + out).split())
 
 
+@pytest.mark.long
 def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(books) -> None:
     before = read_output(books, *UPGRADE, "--canary", "--watch", "--until", "approval")
     (name,) = re.findall(r"Snapshot: (before-[\d-]+) is complete", before)

@@ -206,6 +206,7 @@ def test_invalid_emulator_options_raise_immediately(wording):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_emulate_command_serves_cluster_and_cleans_up(tmp_path, monkeypatch, capsys):
     """Follow a user's workflow: run commands with the printed environment variables, then press Ctrl-C."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}

@@ -91,6 +91,7 @@ async def test_pinned_index_refuses_no_request(lab: SimulationLab, strategy: Str
 @pytest.mark.slow
 @pytest.mark.parametrize("strategy", STRATEGIES)
 @pytest.mark.parametrize("position", [0, 1])
+@pytest.mark.long_cases("1-*")
 async def test_node_stops_after_the_shrink(lab: SimulationLab, strategy: Strategy, position: int) -> None:
     manage(lab, "index-1")
     lab.world.create_index(IndexSpec("logs", 3, 2 if strategy is not Strategy.DRAIN else 1, 100 * MIB))

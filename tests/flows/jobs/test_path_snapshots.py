@@ -130,6 +130,7 @@ async def test_only_snapshot_is_named_with_the_version_that_took_it(views) -> No
     assert "manual from repository shardlift into a new cluster that runs 7.17.29" in summary["last_resort"]["text"]
 
 
+@pytest.mark.long
 async def test_each_approval_the_task_page_and_the_report_cover_all_hops(views) -> None:
     lab, counts = views.lab, []
     await start_path(lab, policy=Policy(canary=True))

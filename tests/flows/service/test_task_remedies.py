@@ -88,6 +88,7 @@ async def send_request(lab: SimulationLab, task: Task, action: str) -> None:
 
 
 @pytest.mark.parametrize("state", STATES)
+@pytest.mark.long_cases("paused", "succeeded", "superseded", "behind_restart")
 async def test_service_accepts_advised_commands(tmp_path: Path, state: str, wording) -> None:
     remedies = {}
     is_running = state in {"running", "waiting", "paused", "aborting"}

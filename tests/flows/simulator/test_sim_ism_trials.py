@@ -20,7 +20,7 @@ RESTORE_SEEDS = (*range(8_000_000, 8_000_012), 8_000_201, 8_000_211, 8_000_280)
 PATH_SEEDS = (1_024_001, 1_024_040, 1_024_313, 1_024_473)
 
 
-@pytest.mark.long_cases("1024040", "1024313", "1024473", "1024001")
+@pytest.mark.long_cases("1024*", "800000[4-9]", "800001?")
 @pytest.mark.parametrize("seed", [*RESTORE_SEEDS, *range(5_004_000, 5_004_004), 5_024_000, *PATH_SEEDS])
 def test_indices_keep_their_policies(seed: int, tmp_path: Path, template: Path) -> None:
     assert run_trial(seed, tmp_path, template).violations == ()

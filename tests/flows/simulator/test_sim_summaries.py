@@ -28,7 +28,9 @@ def test_alarm_during_a_master_handover_is_found(tmp_path: Path, template: Path)
     assert "has no elected master" in violation
 
 
-@pytest.mark.long_cases("check and snapshot during a path", "just approved", "aborted while paused")
+@pytest.mark.long_cases(
+    "check and snapshot during a path", "just approved", "aborted while paused", "finalize needs a repair"
+)
 @pytest.mark.parametrize(
     "seed",
     [4_000_079, 4_000_205, 4_000_007, 4_000_052, 4_050_000],

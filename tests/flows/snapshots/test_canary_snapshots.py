@@ -237,6 +237,7 @@ async def test_marked_if_canary_receives_shard(lab: SimulationLab) -> None:
 
 
 @pytest.mark.databases
+@pytest.mark.long_cases("postgresql")
 async def test_approval_takes_effect_after_snapshot(lab: SimulationLab, task: Task, wording) -> None:
     await start_snapshot(lab)
     await lab.service.approve(task.id)

@@ -172,6 +172,12 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a node is down beside a held canary",
     ],
 )
+@pytest.mark.long_cases(
+    "the replica of a shrunk index needs another upgraded node",
+    "an abort ends a long wait",
+    "a rebuilt index is shrunk at once",
+    "a path rebuilds shrunk indices",
+)
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
     assert run_trial(seed, template.parent, template).violations == ()
 

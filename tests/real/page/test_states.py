@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
@@ -48,6 +49,7 @@ def assert_page_matches_cluster(site: WebUiServer, page: Page, name: str) -> Non
         assert tasks[0]["nodes_completed"] <= sum(node["version"] == "3.4.0" for node in nodes)
 
 
+@pytest.mark.long
 def test_each_ui_state_is_accurate_accessible_and_responsive(site: WebUiServer, browser: Browser) -> None:
     """Check the light theme on a narrow screen and the dark theme on a wide one.
 

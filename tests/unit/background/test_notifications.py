@@ -142,6 +142,7 @@ async def test_new_notification_prunes_expired_ones(fast_home: Path, receiver: s
 
 
 @pytest.mark.slow
+@pytest.mark.long
 async def test_notifications_and_metrics_cover_oldest_of_5000_clusters(fast_home: Path, receiver: str) -> None:
     async with open_api(fast_home, notify_url=receiver) as api:
         world = await make_api_project(api)

@@ -48,6 +48,7 @@ def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -
     ]
 
 
+@pytest.mark.long
 def test_group_upgrade_failure_blocks_later_clusters_until_task_is_retried(two, wording) -> None:
     assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
     code, out, err = two("upgrade", "staging", "prod", *TO, submit_only=True)

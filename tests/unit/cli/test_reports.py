@@ -21,6 +21,7 @@ def extract_history(html: str) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_cli_report_lists_each_failed_attempt_with_cause(shardlift, tmp_path: Path, wording) -> None:
     shape = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
     assert shardlift("cluster", "create", "books", *shape)[0] == 0
