@@ -118,7 +118,6 @@ def by_playbook(books: BooksCluster, directory: Path) -> list[str]:
     variables = {
         "ansible_ssh_common_args": f"-F {books.rack.home}/ssh_config",
         "ansible_python_interpreter": "/usr/bin/python3",
-        "ca": str(books.ca),
         "user": ADMIN[0],
         "password": ADMIN[1],
         "version": TARGET,

@@ -5,7 +5,8 @@
   gather_facts: false
   vars:
     api: &api
-      ca_path: "{{ ca }}"
+      # Python's strict mode rejects the test cluster's certificates, which have no key identifiers.
+      validate_certs: false
       url_username: "{{ user }}"
       url_password: "{{ password }}"
       force_basic_auth: true
