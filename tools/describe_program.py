@@ -139,6 +139,18 @@ restart mail --check --no-rehearse --ignore-rule known_faults
 upgrade mail --to 3.4 --reindex
 upgrade mail --to 3.4 --reindex --snapshot --yes --watch
 snapshot list mail
+cluster create logs --driver sim --image opensearch:2.19.4 --data 1MiB --indices 1 --speed 5000
+snapshot create logs --name first --repository shardlift
+snapshot restore logs first --replace --repository shardlift --yes
+snapshot delete logs first
+check logs --to 3.4 --repository shardlift
+check logs --to 3.4 --repository nonsense
+upgrade logs --to 2.19.5 --no-snapshot --watch
+fault add logs step --order 11
+upgrade logs --to 3.4 --canary --watch
+status logs
+task approve logs
+task show logs
 """
 
 
@@ -146,6 +158,8 @@ def described() -> dict[str, Any]:
     """Return the public interface of the Shardlift release that this process imports."""
     settings = import_module("shardlift.config.settings").Settings
     run = import_module("shardlift.cli.main").run
+    # Commands return at once, as with a server and in the test, so that the next one finds their work undone.
+    import_module("shardlift.cli.connection.session").Session.must_follow = lambda _, *, watch: watch
     settings = {name: _to_json_value(field.default) for name, field in settings.model_fields.items()}
     return {
         "commands": describe_commands(),

@@ -74,7 +74,7 @@ async def save():
         await JobStore(service.store.database).add(replace(job, rebuilds=(rebuild,)))
         async with service.leases.hold(cluster.id) as lease:
             journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
-            await journal.save_page(".kibana_1", 1, [IndexDocument("config", {{"theme": "dark"}})])
+            await journal.save_page(".kibana_1", 1, [IndexDocument("config", '{{"theme": "dark"}}')])
             await journal.save_state(SavedIndex(IndexBody(".kibana_1"), False, DocumentSet("index-uuid", (1,), 1)))
 
 asyncio.run(save())
@@ -130,6 +130,25 @@ from shardlift.simulator.indices import SimIndices
 SimIndices.replace = lambda *_: os._exit({_KILLED_CODE})
 run("reindex unanswered-swap --for {_OS_3} --yes".split())
 """
+# The process dies after the engine has accepted the restore, and before the policies of its indices are dealt with.
+_KILL_IN_RESTORE_SCRIPT = f"""
+import os
+from shardlift.cli.main import run
+from shardlift.restores.sequence import RestoreSequence
+
+RestoreSequence.complete = lambda *_, **__: os._exit({_KILLED_CODE})
+run("snapshot restore unfinished-restore older --rename restored-*".split())
+"""
+# Commands return at once, as with a server, so that their work stays undone.
+_COMMAND_SCRIPT = """
+import sys
+from shardlift.cli.connection.session import Session
+from shardlift.cli.main import run
+
+Session.must_follow = lambda _, *, watch: watch
+sys.exit(run(sys.argv[1:]))
+"""
+_AGE_SNAPSHOTS_STATEMENT = "UPDATE snapshot_request SET created_at = datetime(created_at, '-2 hours') WHERE task_id = ?"
 
 
 class ReleaseRunner:
@@ -148,7 +167,7 @@ class ReleaseRunner:
         return result.stdout
 
     def run_command(self, line: str, code: int = 0) -> Any:
-        return json.loads(self.run_python("-m", "shardlift", *shlex.split(line), "--json", code=code))
+        return json.loads(self.run_python("-c", _COMMAND_SCRIPT, *shlex.split(line), "--json", code=code))
 
     def create_cluster(self, name: str, image: str, more: str = "--data 10MiB --indices 1 --speed 500") -> str:
         return str(
@@ -223,6 +242,9 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     create_failed_comparison(release)
     create_pending_upgrades(release)
     create_secret_commands(release)
+    create_undecided_canaries(release)
+    create_unfinished_restore(release)
+    create_changed_window(release)
     key = release.run_command("key create --name reader --viewer")
     (release.state_dir / "read-only-token").write_text(key["token"])
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
@@ -291,6 +313,34 @@ def create_secret_commands(release: ReleaseRunner) -> None:
         release.run_command(f"cluster adopt secret-commands {fake.url}")
         release.run_command(f"cluster hook secret-commands --command {shlex.quote(hook)}")
         release.run_command(f"upgrade secret-commands {options} --yes --watch", code=1)
+
+
+def create_undecided_canaries(release: ReleaseRunner) -> None:
+    """Create a canary that a failed upgrade holds, and an approval that waits for a new snapshot."""
+    release.create_cluster("held-canary", _OS_2)
+    release.run_command("fault add held-canary step --order 11")
+    release.run_command(f"upgrade held-canary --to {_OS_3} --canary --watch", code=1)
+    release.create_cluster("pending-approval", _OS_2)
+    task = release.run_command(f"upgrade pending-approval --to {_OS_3} --canary --watch --until approval")
+    with closing(sqlite3.connect(release.state_dir / "shardlift.db")) as connection, connection:
+        connection.execute(_AGE_SNAPSHOTS_STATEMENT, [task["task_id"]])
+    before = release.read_wait("pending-approval")
+    release.run_and_kill("task watch pending-approval", lambda: release.read_wait("pending-approval") != before)
+    release.run_command("task approve pending-approval")
+
+
+def create_unfinished_restore(release: ReleaseRunner) -> None:
+    release.create_cluster("unfinished-restore", _OS_2)
+    release.run_command("snapshot create unfinished-restore --name older")
+    release.run_python("-c", _KILL_IN_RESTORE_SCRIPT, code=_KILLED_CODE)
+
+
+def create_changed_window(release: ReleaseRunner) -> None:
+    """Create an upgrade path between two hops. The first hop has run in a different window than the path's."""
+    release.create_cluster("changed-window", "elasticsearch:7.10.2")
+    path = release.run_command(f"upgrade changed-window {_TWO_HOPS} --window 'sun 03:00-04:00'")
+    release.run_command("task policy changed-window --window 'mon-sun 00:00-24:00'")
+    release.run_command(f"task watch {path['hops'][0]['task_id']}")
 
 
 def main(commit: str) -> None:

@@ -47,9 +47,10 @@ from shardlift.store.jobs import JobStore
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
 from shardlift.store.snapshots import SnapshotStore
+from shardlift.store.unfinished_restores import UnfinishedRestores
 from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, move_to_test_database, unpack_state_dir
 
-pytestmark = [pytest.mark.slow, pytest.mark.databases(commit="7dba942f")]
+pytestmark = [pytest.mark.slow, pytest.mark.databases(commit="fe41c21f")]
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
@@ -63,9 +64,11 @@ SCHEMAS = {
     "3c2dd91d": "0025",
     "eb35e7c6": "0028",
     "7dba942f": "0030",
+    "fe41c21f": "0036",
 }
 WITH_PATHS = tuple(SCHEMAS)
-WITH_COMMANDS = ("7dba942f",)
+WITH_DEFAULT_SNAPSHOTS = ("fe41c21f",)
+WITH_COMMANDS = ("7dba942f", *WITH_DEFAULT_SNAPSHOTS)
 WITH_PENDING_CHANGES = ("eb35e7c6", *WITH_COMMANDS)
 WITH_CLAIMS = ("3c2dd91d", *WITH_PENDING_CHANGES)
 WITH_SAVED_INDEX = ("d123409e", *WITH_CLAIMS)
@@ -77,6 +80,14 @@ PENDING = {
     "system-indices": ([RUNNING], (2, None, True, False)),
     "secret-commands": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
 }
+UNDECIDED = {
+    "pending-snapshot": ([RUNNING], None),
+    "held-canary": ([FAILED], None),
+    "pending-approval": ([RUNNING], None),
+    "unfinished-restore": ([], None),
+    "changed-window": ([SUCCESS], (2, None, False, False)),
+}
+REBUILD_WAITS = {"3e474f9c": WaitKind.OTHER, "fe41c21f": WaitKind.SNAPSHOT}
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 LONG_ON_POSTGRESQL = pytest.mark.long_cases("postgresql-*")
 
@@ -207,7 +218,7 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
             path = paths.get(cluster.id)
             path_state = path and (len(path.hops), path.waits and path.waits.kind, path.reindex, path.snapshot)
             actual[cluster.name] = await _list_task_statuses(service, cluster.name), path_state
-    assert actual == {
+    expected = {
         **dict.fromkeys(STRATEGIES, ([RUNNING], None)),
         "second-hop": ([SUCCESS, RUNNING], (2, None, False, False)),
         "failed-hop": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
@@ -215,7 +226,7 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         "group-1": ([RUNNING], (1, None, False, True)),
         "group-2": ([], (1, WaitKind.QUEUE, False, True)),
         "half-built": ([SUCCESS], None),
-        "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER if commit == "3e474f9c" else None, True, False)),
+        "half-built-hop": ([SUCCESS], (2, REBUILD_WAITS.get(commit), True, False)),
         "spare-hosts": ([], None),
         **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
         **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit in WITH_SNAPSHOTS else {}),
@@ -224,6 +235,9 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         **({"unanswered-swap": ([SUCCESS], None)} if commit in WITH_PENDING_CHANGES else {}),
         **(PENDING if commit in WITH_COMMANDS else {}),
     }
+    if commit in WITH_DEFAULT_SNAPSHOTS:  # every path takes snapshots
+        expected = {name: (tasks, path and (*path[:3], True)) for name, (tasks, path) in (expected | UNDECIDED).items()}
+    assert actual == expected
 
 
 @LONG_ON_POSTGRESQL
@@ -357,7 +371,14 @@ async def test_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> N
         await _assert_recovered(service, "waiting-canary", [FAILED, SUCCESS])
 
 
-@pytest.mark.parametrize("commit", WITH_SNAPSHOTS)
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_rotated_repository_keeps_its_archive(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        listed = await service.snapshots.list(await service.load_cluster("unsafe-repository"))
+    assert {snapshot.observed.name: bool(snapshot.archive) for snapshot in listed}["older"]
+
+
+@pytest.mark.parametrize("commit", [commit for commit in WITH_SNAPSHOTS if commit not in WITH_DEFAULT_SNAPSHOTS])
 async def test_repository_stays_unsafe_after_rollback_until_rotated(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("unsafe-repository")
@@ -479,7 +500,10 @@ async def test_full_cluster_restart_that_has_not_run_completes(commit: str, fast
 @pytest.mark.parametrize("commit", WITH_COMMANDS)
 async def test_pending_upgrade_takes_its_snapshot_and_completes(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "pending-snapshot"):
-        await _wait_for_path_success(service, "pending-snapshot", OS_3)
+        if commit in WITH_DEFAULT_SNAPSHOTS:
+            await _wait_for_task_success(service, "pending-snapshot")
+        else:
+            await _wait_for_path_success(service, "pending-snapshot", OS_3)
         snapshots = await service.snapshots.list(await service.load_cluster("pending-snapshot"))
     assert [(entry.observed.version, entry.observed.state) for entry in snapshots] == [("2.19.4", "SUCCESS")]
 
@@ -521,3 +545,41 @@ async def test_migration_leaves_no_arguments_in_the_database(commit: str, fast_h
         path = service.settings.database_path
         stored = b"".join(file.read_bytes() for file in (path, Path(f"{path}-wal")) if file.exists())
     assert [word for word in (b"hook-password", b"command-password") if word in stored] == []
+
+
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_held_canary_can_be_rejected(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        held = (await service.load_cluster("held-canary")).held_canary
+        async with resume_clusters(service, "held-canary"):
+            await service.reject(held.task_id)
+            await _assert_recovered(service, "held-canary", [FAILED, SUCCESS])
+
+
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_pending_approval_takes_effect_after_a_new_snapshot(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        assert (await _get_latest_task(service, "pending-approval")).approval_pending
+        async with resume_clusters(service, "pending-approval"):
+            await _wait_for_task_success(service, "pending-approval")
+        snapshots = await service.snapshots.list(await service.load_cluster("pending-approval"))
+    assert [entry.observed.version for entry in snapshots] == ["2.19.4"] * 2
+
+
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_unfinished_restore_can_be_completed(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("unfinished-restore")
+        unfinished = UnfinishedRestores(service.store.database, cluster.id, "older")
+        assert await unfinished.load() == {"restored-index-1": "index-1"}
+        await service.restores.start_restore(cluster, "older", indices="-*", renaming=RenamePattern.from_template(""))
+        assert await unfinished.load() == {}
+
+
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_path_between_two_hops_keeps_both_windows(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        (job,) = await JobStore(service.store.database).list_running((await service.load_cluster("changed-window")).id)
+        first_hop = await _get_latest_task(service, "changed-window")
+    assert [*map(str, job.request.policy.windows)] == ["sun 03:00-04:00 UTC"]
+    assert [*map(str, first_hop.policy.windows)] == ["daily 00:00-24:00 UTC"]

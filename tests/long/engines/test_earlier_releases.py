@@ -74,6 +74,7 @@ async def load_test_data(home: Path, urls: list[str]) -> None:
         ("3c2dd91d", "drain", SubStep.NODE_REPLACEMENT),
         ("eb35e7c6", "in_place", SubStep.NODE_SHUTDOWN),
         ("7dba942f", "drain", SubStep.NODE_REPLACEMENT),
+        ("fe41c21f", "in_place", SubStep.NODE_SHUTDOWN),
     ],
 )
 async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strategy: str, last: SubStep) -> None:

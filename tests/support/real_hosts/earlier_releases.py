@@ -17,7 +17,7 @@ from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.rack import PROJECT
 from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
-COMMITS = ("7dba942f",)
+COMMITS = ("fe41c21f",)
 """The releases that the tests with hosts and Compose projects run."""
 
 

@@ -19,56 +19,13 @@ from tests.support.tool_loader import load_tool
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
-RELEASED = json.loads((ROOT / "tests/data/offers/7dba942f.json").read_text())
+RELEASED = json.loads((ROOT / "tests/data/offers/fe41c21f.json").read_text())
 Interface = Mapping[str, Any]
 
 # The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
-BREAKS = {
-    "GET /api/v1/clusters/{cluster} ignores snapshot": "One hop is one task",
-    **{
-        f"POST /api/v1/{path} ignores upgrade_type": "Native requests reject unknown fields"
-        for path in ("clusters/{cluster}/route", "clusters/{cluster}/route/checks", "groups", "groups/checks")
-    },
-    # After a rollback, these two lists are now empty, because nothing is left to rotate.
-    **{
-        f"`snapshot rotate blog` has no rotated[].{field}": "A rollback rotates snapshot repositories"
-        for field in ("archive", "location", "repository")
-    },
-    **{
-        f"`check blog --to 3.4 --downtime --backup-check` has no findings[].{field}": (
-            "A rollback rotates snapshot repositories"
-        )
-        for field in ("afterward", "commands", "evidence", "reason", "remedy", "rule", "subject")
-    },
-}
+BREAKS: dict[str, str] = {}
 # The permitted breaks that change no name, each with the tests of its new behavior.
-CHANGED_BEHAVIOR = {
-    "Python 3.15 is required": "tests/real/test_wheel.py",
-    "All parts must have the same version": "tests/unit/server/test_api_revision.py",
-    "The manual has fewer pages": "tests/unit/cli/test_cli_docs.py",
-    "Text files must be UTF-8": "tests/unit/engine/test_file_formats.py",
-    "Undocumented forms are rejected": "tests/unit/model/test_values_times.py",
-    "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
-    "Rebuilt and restored indices continue their ISM policy": "tests/unit/restores/test_restored_policies.py",
-    "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
-    "Upgrades and rebuilds take a snapshot": "tests/flows/snapshots/test_snapshot_stage.py",
-    "A late approval waits for a snapshot": "tests/flows/snapshots/test_approval_snapshot.py",
-    "One hop is one task": "tests/flows/cli/test_upgrade_story.py",
-    "Snapshots go only to the cluster's own repository": "tests/flows/cli/test_cli_repositories.py",
-    "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
-    "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
-    "Evidence of lasting harm blocks": "tests/unit/planning/test_lasting_harm.py",
-    "A missing word list or a shared package blocks": "tests/unit/planning/test_rules_index_files.py",
-    "A node that cannot join fails the diagnosis": "tests/unit/diagnosis/test_joins.py",
-    "A restore does not replace data that is on an absent node": "tests/flows/snapshots/test_restore_absent_nodes.py",
-    "The audit log has more details": "tests/unit/server/test_web_records.py",
-    "A restart refuses unknown names": "tests/unit/server/test_restart_requests.py",
-    "An empty list of viewers means nobody": "tests/unit/access/test_oidc.py",
-    "Only the owner sees the arguments of hooks and host commands": "tests/flows/server/test_secret_arguments.py",
-    "A restore with missing objects exits with code 1": "tests/real/test_restored_stream.py",
-    "A zone change moves only the nodes of its source zones": "tests/unit/server/test_source_zones.py",
-    "Native requests reject unknown fields": "tests/unit/server/test_unknown_fields.py",
-}
+CHANGED_BEHAVIOR: dict[str, str] = {}
 
 
 class PersistentSession(Session):
@@ -183,7 +140,7 @@ def test_documented_interface_has_only_permitted_breaks(today: Interface) -> Non
 
 
 def test_changelog_has_an_upgrade_step_for_each_break() -> None:
-    lines = (ROOT / "CHANGELOG.md").read_text().splitlines()
+    lines = (ROOT / "CHANGELOG.md").read_text().partition("### Breaking changes since 7dba942f")[0].splitlines()
     assert {line.removeprefix("#### ") for line in lines if line.startswith("#### ")} == {
         *BREAKS.values(),
         *CHANGED_BEHAVIOR,
