@@ -11,6 +11,7 @@ from http import HTTPStatus
 from urllib.parse import quote
 
 from shardlift.engine import calls, parsers
+from shardlift.engine.backend_roles import SM_FILTER, may_hide_policies
 from shardlift.engine.calls import Call, Requester
 from shardlift.engine.failures import format_engine_error
 from shardlift.engine.ism import RestIsm
@@ -90,18 +91,19 @@ class RestObjects:
         definitions = dict(objects.definitions)
         ism = IsmState()
         if engine is EngineKind.OPENSEARCH:
-            ism = await fetch_optional(RestIsm(self._fetch).read(), ISM_OBJECTS) or ism
-            definitions[ObjectKind.ISM_POLICY] = ism.policies
+            ism = await fetch_optional(RestIsm(self._fetch).read(expected=objects.indices), ISM_OBJECTS) or ism
             scheduled = await fetch_optional(self._fetch(SM_POLICIES, parse_sm_policies), SM_OBJECTS)
             definitions[ObjectKind.SM_POLICY] = scheduled or {}
-        return replace(
+            if scheduled is not None and await fetch_optional(may_hide_policies(self._fetch, SM_FILTER), SM_OBJECTS):
+                unreadable.append(SM_OBJECTS)
+        objects = replace(
             objects,
             definitions={kind: bodies for kind, bodies in definitions.items() if bodies},
             aliases=aliases,
-            ism_positions=ism.positions,
             unreadable=tuple(unreadable),
             read_errors=errors,
         )
+        return objects.add_ism_state(ism)
 
     async def read_metadata(self) -> ClusterObjects:
         return await self._fetch(STATE, parse_cluster_objects)
@@ -241,6 +243,9 @@ def parse_alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
     return {owner: entry["aliases"] for owner, entry in body.items()}
 
 
-def parse_sm_policies(body: Json) -> dict[str, Body]:
-    policies = (entry["sm_policy"] for entry in body.get("policies", ()))
+def parse_sm_policies(body: Json) -> dict[str, Body] | None:
+    """Return the policies by name, or None if the cluster has no snapshot management, or has never used it."""
+    if "policies" not in body:
+        return None
+    policies = (entry["sm_policy"] for entry in body["policies"])
     return {policy["name"]: {key: policy[key] for key in _SM_FIELDS if key in policy} for policy in policies}

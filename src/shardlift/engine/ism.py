@@ -7,14 +7,17 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 
+from shardlift.engine.backend_roles import ISM_FILTER, may_hide_policies
 from shardlift.engine.calls import NAMES_PER_CHANGE, Call, Requester, join_names, split_names
 from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.restores import NAMES, parse_names
 from shardlift.engine.transport import Json
 from shardlift.model.cluster_objects import Body
 from shardlift.model.ism import TRANSITION, IsmPolicy, IsmPosition, IsmResumption, IsmState
 
 _EXTRA_TIMEOUT_S = 50.0
 _SEARCH_SIZE_MAX = "10000"
+_NAMES_PER_EXPLAIN = 500
 _NO_POLICY = "does not have a policy"
 _HAS_POLICY = "already has a policy"
 # The last step of each action that has several.
@@ -41,15 +44,20 @@ class RestIsm:
     def __init__(self, fetch: Requester) -> None:
         self._fetch = fetch
 
-    async def has_policies(self) -> bool:
-        policies, _ = await self._fetch(ISM_POLICIES, parse_policies)
-        return bool(policies)
+    async def read_policies(self) -> IsmState:
+        state, _ = await self._fetch_policies()
+        return state
 
-    async def read(self, index: str = "") -> IsmState:
-        policies, current = await self._fetch(ISM_POLICIES, parse_policies)
-        if not policies:
-            return IsmState()
-        positions, used = await self._fetch(build_explain_call(index) if index else ISM_MANAGED, parse_positions)
+    async def read(self, index: str = "", *, expected: Collection[str] = ()) -> IsmState:
+        state, current = await self._fetch_policies()
+        names = {index} if index else {*expected}
+        if not state.may_have_policies:
+            return IsmState(unmanaged=frozenset(names))
+        # Only a request that names an index lists it if it has no policy. A wildcard fails before OpenSearch 1.3.
+        entries = {} if index else await self._fetch(ISM_MANAGED, parse_entries)
+        for batch in split_names(sorted(names - entries.keys()), _NAMES_PER_EXPLAIN):
+            entries |= await self._fetch(build_explain_call(batch), parse_entries)
+        positions, used = parse_positions(entries)
         # An index keeps the version of the policy that it has started with.
         differs: dict[object, bool] = {}
         for name, version in used.items():
@@ -57,10 +65,22 @@ class RestIsm:
             if current.get(policy, version) == version:
                 continue
             if version not in differs:
-                own = await self._fetch(build_explain_call(name, show_policy=True), parse_shown_policy)
-                differs[version] = own is None or IsmPolicy(own).outline != IsmPolicy(policies[policy]).outline
+                own = await self._fetch(build_explain_call([name], show_policy=True), parse_shown_policy)
+                differs[version] = own is None or IsmPolicy(own).outline != IsmPolicy(state.policies[policy]).outline
             positions[name] = replace(positions[name], is_outdated=differs[version])
-        return IsmState(policies, positions)
+        unmanaged = frozenset(entries.keys() - positions.keys())
+        hidden = await self._select_existing(names - entries.keys())
+        return replace(state, positions=positions, unmanaged=unmanaged, hidden=hidden)
+
+    async def _fetch_policies(self) -> tuple[IsmState, Versions]:
+        if (listed := await self._fetch(ISM_POLICIES, parse_policies)) is None:
+            return IsmState(), {}
+        policies, versions = listed
+        return IsmState(policies, may_lack_policies=await may_hide_policies(self._fetch, ISM_FILTER)), versions
+
+    async def _select_existing(self, names: Collection[str]) -> frozenset[str]:
+        """Return those indices that are in the cluster state, which permissions do not filter."""
+        return frozenset(names).intersection(await self._fetch(NAMES, parse_names) if names else ())
 
     async def detach(self, indices: Sequence[str]) -> None:
         await self._change("remove", indices, None, tolerated=_NO_POLICY)
@@ -84,26 +104,35 @@ class RestIsm:
         return has_failures
 
 
-def build_explain_call(index: str, *, show_policy: bool = False) -> Call:
+def build_explain_call(indices: Collection[str], *, show_policy: bool = False) -> Call:
     params = {"show_policy": "true"} if show_policy else {}
-    return Call("GET", f"/_plugins/_ism/explain/{join_names([index])}", params, accepted_statuses=_BAD_REQUEST)
+    return Call("GET", f"/_plugins/_ism/explain/{join_names(indices)}", params, accepted_statuses=_BAD_REQUEST)
 
 
 def build_assignment_call(action: str, indices: Collection[str], body: Body | None) -> Call:
     return Call("POST", f"/_plugins/_ism/{action}/{join_names(indices)}", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
-def parse_policies(body: Json) -> tuple[dict[str, Body], Versions]:
-    entries = body.get("policies", ())
+def parse_policies(body: Json) -> tuple[dict[str, Body], Versions] | None:
+    """Return the policies and their versions, or None if the cluster lacks the plugin."""
+    if (entries := body.get("policies")) is None:
+        return None
     return (
         {entry["_id"]: {"policy": entry["policy"]} for entry in entries},
         {entry["_id"]: (entry["_seq_no"], entry["_primary_term"]) for entry in entries},
     )
 
 
+def parse_entries(body: Json) -> dict[str, Json]:
+    """Return the entry of each index in an explain response."""
+    if isinstance(body.get("status"), int):  # an error
+        return {}
+    return {name: entry for name, entry in body.items() if isinstance(entry, dict)}
+
+
 def parse_positions(body: Json) -> tuple[dict[str, IsmPosition], Versions]:
     """Return the position of each managed index, and the policy version of those that ISM is working on."""
-    entries = {name: entry for name, entry in body.items() if isinstance(entry, dict) and entry.get("policy_id")}
+    entries = {name: entry for name, entry in parse_entries(body).items() if entry.get("policy_id")}
     return (
         {name: _parse_position(entry) for name, entry in entries.items()},
         {
@@ -138,7 +167,7 @@ def _parse_position(entry: Json) -> IsmPosition:
 
 def parse_shown_policy(body: Json) -> Body | None:
     """Return the version of its policy that the explained index runs, or None if the response lacks it."""
-    entries = (entry for entry in body.values() if isinstance(entry, dict))
+    entries = parse_entries(body).values()
     return next(({"policy": entry["policy"]} for entry in entries if "policy" in entry), None)
 
 

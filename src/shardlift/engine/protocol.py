@@ -307,11 +307,14 @@ class ObjectsApi(Protocol):
 class IsmApi(Protocol):
     """The Index State Management (ISM) plugin of OpenSearch. The methods raise EngineError like those of `Engine`."""
 
-    async def has_policies(self) -> bool:
-        """Return whether the cluster has the plugin, and a policy."""
+    async def read_policies(self) -> IsmState:
+        """Return the policies, without any position. A cluster without the plugin has none."""
 
-    async def read(self, index: str = "") -> IsmState:
-        """Return all policies, and the position of this index or of all. A position appears a second after `resume`."""
+    async def read(self, index: str = "", *, expected: Collection[str] = ()) -> IsmState:
+        """Return the policies, and the position of this index or of all. A position appears a second after `resume`.
+
+        `index`, or else each of the `expected` indices, has a position, is `unmanaged`, is `hidden`, or does not exist.
+        """
 
     async def detach(self, indices: Sequence[str]) -> None:
         """Detach the policies of those indices that have one."""
@@ -490,8 +493,11 @@ class Engine(Protocol):
     async def clear_voting_exclusions(self) -> None:
         """Remove all voting exclusions, without waiting until the nodes have left."""
 
-    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
-        """Return the status of ILM or ISM. Call this only if the cluster has indices that they may manage."""
+    async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
+        """Return the status of ILM or ISM. Call this only if the cluster has indices that they may manage.
+
+        `expected`: the indices to report as hidden if ISM omits them.
+        """
 
     async def fetch_active_features(self) -> frozenset[str]:
         """Return the Elasticsearch features (`ml`, `transform`) that have running jobs and are not in upgrade mode."""

@@ -16,8 +16,8 @@ from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 
-_OPENSEARCH_PREFIX = "/_plugins/_security"
-_API_PREFIXES = {"opensearch-security": _OPENSEARCH_PREFIX, "opendistro_security": "/_opendistro/_security"}
+OPENSEARCH_PREFIX = "/_plugins/_security"
+_API_PREFIXES = {"opensearch-security": OPENSEARCH_PREFIX, "opendistro_security": "/_opendistro/_security"}
 _OTHER_SECURITY_PLUGINS = re.compile(r"search-?guard|readonlyrest")
 # Built-in roles of the security plugin. They have no filters and cannot be modified.
 _STATIC_ROLES = frozenset({"all_access", "own_index"})
@@ -72,7 +72,7 @@ async def is_unrestricted_client(transport: Transport) -> bool:
     """
     if any(map(_OTHER_SECURITY_PLUGINS.match, parse_plugin_names(await transport.request(PLUGINS)))):
         return False
-    return not await is_security_enabled(transport) or await _has_admin_certificate(transport, _OPENSEARCH_PREFIX)
+    return not await is_security_enabled(transport) or await _has_admin_certificate(transport, OPENSEARCH_PREFIX)
 
 
 async def is_security_enabled(transport: Transport) -> bool:
@@ -82,7 +82,7 @@ async def is_security_enabled(transport: Transport) -> bool:
     """
     if "opensearch-security" not in parse_plugin_names(await transport.request(PLUGINS)):
         return False
-    account = await transport.request(build_account_call(_OPENSEARCH_PREFIX))
+    account = await transport.request(build_account_call(OPENSEARCH_PREFIX))
     return "error" not in account or not UNSECURED.search(format_engine_error(account, account))
 
 

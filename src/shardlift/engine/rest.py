@@ -5,7 +5,7 @@ functions in `engine.parsers`. Engine capabilities are derived from the version,
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -203,8 +203,8 @@ class RestEngine(RestSnapshots, Engine):
             work = await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
         return work, merging
 
-    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
-        return await fetch_policy_status(self._fetch, engine)
+    async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
+        return await fetch_policy_status(self._fetch, engine, expected)
 
     async def fetch_members(self) -> Members:
         return (await self._fetch_members())[0]

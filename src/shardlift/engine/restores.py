@@ -284,7 +284,8 @@ def build_open_or_close_call(indices: Sequence[str], *, closed: bool, waits_for_
 
 
 def build_explain_policies_call(indices: Sequence[str]) -> Call:
-    params = {"ignore_unavailable": "true", "filter_path": join_fields("indices.*.", _STEP_FIELDS)}
+    """With `ignore_unavailable`, the engine would omit an index that the account may not explain."""
+    params = {"filter_path": join_fields("indices.*.", _STEP_FIELDS)}
     return Call("GET", f"/{join_names(indices)}/_ilm/explain", params, accepts_master_timeout=True)
 
 

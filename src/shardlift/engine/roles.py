@@ -6,6 +6,7 @@ They are tested against real clusters with security enabled.
 from collections.abc import Mapping, Sequence
 
 from shardlift.model import EngineKind
+from shardlift.model.ism import ISM_INDEX_PERMISSION
 
 _Role = Mapping[str, Sequence[object]]
 
@@ -36,7 +37,8 @@ _ELASTICSEARCH: _Role = {
 
 _GET_ALIASES = "indices:admin/aliases/get"
 # Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and snapshots. Shardlift saves alias
-# definitions and ISM policies with a snapshot, and cancels a running one by deleting it.
+# definitions and ISM policies with a snapshot, and cancels a running one by deleting it. Lifecycle policies are read to
+# report those that have failed.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
@@ -46,7 +48,9 @@ _OPENSEARCH_UPGRADE: _Role = {
         *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
         *(f"cluster:admin/opendistro/ism/{action}" for action in ("policy/search", "managedindex/explain")),
     ],
-    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*", _GET_ALIASES]}],
+    "index_permissions": [
+        {"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*", _GET_ALIASES, ISM_INDEX_PERMISSION]}
+    ],
 }
 _ELASTICSEARCH_UPGRADE: _Role = {
     "cluster": ["manage"],
@@ -54,7 +58,12 @@ _ELASTICSEARCH_UPGRADE: _Role = {
     "indices": [
         {
             "names": ["*"],
-            "privileges": ["indices:admin/flush*", "indices:admin/synced_flush*", _GET_ALIASES],
+            "privileges": [
+                "indices:admin/flush*",
+                "indices:admin/synced_flush*",
+                _GET_ALIASES,
+                "indices:admin/ilm/explain",
+            ],
             "allow_restricted_indices": True,
         }
     ],

@@ -18,6 +18,7 @@ FUTURE_DATE = "253402214400000"
 """An origination date at which nothing is ever due: the last day of the year 9999."""
 # Entries of `ClusterObjects.unreadable`.
 ISM_OBJECTS = "ISM policies"
+HIDDEN_ISM_OBJECTS = "complete ISM state"
 SM_OBJECTS = "snapshot management policies"
 
 
@@ -111,6 +112,8 @@ class ClusterObjects:
     `aliases`: alias definitions by index or data stream. A definition is None if only the name is readable.
     `data_streams`: the backing indices of each data stream, with the write index last.
     `ism_positions`: the position of each index that Index State Management (ISM) manages.
+    `ism_unmanaged`: the indices that are known to have no ISM policy. For any other index without a position, that is
+    unknown.
     `stream_retentions`: the retention of each data stream with a lifecycle of its own. None is the cluster's default.
     `unreadable`: the items that could not be read, usually because of a missing permission.
     `read_errors`: the error for each of these items, unless a missing permission was the cause.
@@ -122,6 +125,7 @@ class ClusterObjects:
     aliases: Mapping[str, Mapping[str, Body | None]] = field(default_factory=dict)
     data_streams: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     ism_positions: Mapping[str, IsmPosition] = field(default_factory=dict)
+    ism_unmanaged: tuple[str, ...] = ()
     stream_retentions: Mapping[str, str | None] = field(default_factory=dict)
     indices: Mapping[str, IndexLinks] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()
@@ -132,7 +136,17 @@ class ClusterObjects:
 
     @property
     def ism(self) -> IsmState:
-        return IsmState(self.get_definitions(ObjectKind.ISM_POLICY), self.ism_positions)
+        return IsmState(self.get_definitions(ObjectKind.ISM_POLICY), self.ism_positions, frozenset(self.ism_unmanaged))
+
+    def add_ism_state(self, ism: IsmState) -> ClusterObjects:
+        is_incomplete = ism.may_lack_policies or bool(ism.hidden_user_indices)
+        return replace(
+            self,
+            definitions={**self.definitions, ObjectKind.ISM_POLICY: ism.policies} if ism.policies else self.definitions,
+            ism_positions=ism.positions,
+            ism_unmanaged=tuple(sorted(ism.unmanaged)),
+            unreadable=(HIDDEN_ISM_OBJECTS, *self.unreadable) if is_incomplete else self.unreadable,
+        )
 
     def condense(self) -> ClusterObjects:
         """Return the part that is saved with a snapshot, which has the indices' settings itself."""

@@ -14,6 +14,8 @@ ISM_OFF = {"index.plugins.index_state_management.auto_manage": False, **OPEN_DIS
 """The settings that exempt an index from every `ism_template`."""
 ROLLOVER_SKIP = "index.plugins.index_state_management.rollover_skip"
 ISM_ROLLOVER_ALIAS = "index.plugins.index_state_management.rollover_alias"
+ISM_INDEX_PERMISSION = "indices:admin/opensearch/ism/managedindex"
+"""The index permission without which ISM omits an index from its responses."""
 TRANSITION = "transition"
 """The action that ISM reports once all actions of a state are done."""
 
@@ -102,10 +104,29 @@ class IsmPolicy:
 
 @dataclass(frozen=True, slots=True)
 class IsmState:
-    """A cluster's policies by ID, and the positions of managed indices."""
+    """A cluster's policies by ID, and the positions of managed indices.
+
+    ISM omits what the account may not see, so an index without a position can still have a policy.
+
+    `unmanaged`: the indices that are known to have no policy.
+    `hidden`: the indices that exist, but that ISM has omitted although the request named them.
+    `may_lack_policies`: ISM lists only the policies of the account's backend roles.
+    """
 
     policies: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     positions: Mapping[str, IsmPosition] = field(default_factory=dict)
+    unmanaged: frozenset[str] = frozenset()
+    hidden: frozenset[str] = frozenset()
+    may_lack_policies: bool = False
+
+    @property
+    def may_have_policies(self) -> bool:
+        return bool(self.policies) or self.may_lack_policies
+
+    @property
+    def hidden_user_indices(self) -> tuple[str, ...]:
+        """The security plugin can hide system indices from every role, so only the others show a missing permission."""
+        return tuple(sorted(name for name in self.hidden if name.startswith(".ds-") or not name.startswith(".")))
 
     def find_policy(self, name: str) -> IsmPolicy | None:
         return IsmPolicy(self.policies[name]) if name in self.policies else None

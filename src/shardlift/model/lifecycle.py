@@ -46,6 +46,7 @@ class PolicyStatus:
     `is_stopped`: an operator has stopped ILM.
     `timeouts`: the running ISM actions that have one.
     `ism_actions`: the names of the actions in each managed index's ISM policy, or None if they were not read.
+    `hidden`: the indices whose policy status the engine has omitted, because the account lacks a permission.
     """
 
     uses_ism: bool = False
@@ -53,6 +54,7 @@ class PolicyStatus:
     is_stopped: bool = False
     timeouts: tuple[ActionTimeout, ...] = ()
     ism_actions: Mapping[str, tuple[str, ...]] | None = None
+    hidden: tuple[str, ...] = ()
 
     @property
     def failed_indices(self) -> frozenset[str]:

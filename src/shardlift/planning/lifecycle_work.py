@@ -33,8 +33,8 @@ def find_managed_indices(observation: Observation) -> frozenset[str]:
 
 def may_ism_set(observation: Observation, index: str, action: str) -> bool:
     """Return whether the index has an ISM policy with this action, or its policy is unknown."""
-    actions = observation.policies.ism_actions
-    return has_ism_index(observation) and (actions is None or action in actions.get(index, ()))
+    actions, hidden = observation.policies.ism_actions, observation.policies.hidden
+    return has_ism_index(observation) and (actions is None or index in hidden or action in actions.get(index, ()))
 
 
 def list_indices_with_ism_replicas(observation: Observation) -> frozenset[str]:

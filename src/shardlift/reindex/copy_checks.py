@@ -59,7 +59,7 @@ async def fetch_ism_check(engine: Engine, observation: Observation, index: str =
     if observation.oldest_node.engine is not EngineKind.OPENSEARCH:
         return check(IsmState(), unknown_reason="Shardlift cannot read the policies of Open Distro")
     try:
-        return check(await engine.ism.read(index))
+        return check(await engine.ism.read(index, expected=[entry.name for entry in observation.indices]))
     except EngineError as error:
         if error.is_retryable:
             raise

@@ -14,10 +14,12 @@ from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, FencedError
-from shardlift.messages.quoting import command
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, Version
 from shardlift.model.cluster_objects import (
+    HIDDEN_ISM_OBJECTS,
     ILM_POLICY,
     ISM_OBJECTS,
     LIFECYCLE_POLICIES,
@@ -35,6 +37,7 @@ from shardlift.model.restore import (
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
 from shardlift.planning.restore.dependencies import (
+    Dependency,
     Key,
     build_creation_body,
     find_missing_dependencies,
@@ -131,7 +134,7 @@ class RestoreFinisher:
         for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
             await self._create_object(key, saved, current, [entry for entry in due if entry.index not in fresh])
         self._missing += [
-            remedies.report_unknown_object(dependency)
+            self._report_unknown_object(dependency, current)
             for dependency in needed
             if dependency.key not in known and not dependency.optional
         ]
@@ -149,6 +152,13 @@ class RestoreFinisher:
         not_needed = tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
         return replace(self._build_report(), not_needed=not_needed)
 
+    def _report_unknown_object(self, dependency: Dependency, current: ClusterObjects) -> MissingDependency:
+        missing = remedies.report_unknown_object(dependency)
+        if dependency.kind is not ObjectKind.ISM_POLICY or HIDDEN_ISM_OBJECTS not in current.unreadable:
+            return missing
+        hidden = "if it exists, give Shardlift's account a backend role of its author; otherwise, {}. Then run `{}`"
+        return replace(missing, remedy=advise(hidden, missing.remedy, self._format_resume_command()))
+
     async def _continue_policies(self, fresh: Names, current: ClusterObjects, now_ms: int) -> set[str]:
         """Let the indices continue in their policies. Return those that a later run must deal with again.
 
@@ -163,13 +173,24 @@ class RestoreFinisher:
             return fresh.keys() - suspended
         names = [name for name in fresh if name in current.indices]
         await keeper.end_awaited_rollovers(names, current)
+        hidden = self._report_hidden_indices(names, current)
         check = IsmRestoreCheck(self.saved_objects, current, now_ms)
-        decisions = list(filter(None, (check.decide(fresh[name], name) for name in names)))
+        decisions = list(filter(None, (check.decide(fresh[name], name) for name in names if name not in hidden)))
         absent = {entry.name for entry in self._missing if entry.kind in LIFECYCLE_POLICIES}
         waiting = {entry.index for entry in decisions if entry.policy in absent}
         waiting |= {name for name in names if current.indices[name].settings.get(ILM_POLICY) in absent} - suspended
         await keeper.apply_ism_decisions([entry for entry in decisions if entry.index not in waiting])
-        return waiting | {entry.name for entry in keeper.missing}
+        return hidden | waiting | {entry.name for entry in keeper.missing}
+
+    def _report_hidden_indices(self, names: Sequence[str], current: ClusterObjects) -> set[str]:
+        """Warn about the indices that ISM hides from the account, and return them."""
+        if HIDDEN_ISM_OBJECTS not in current.unreadable:
+            return set()
+        if hidden := {*names}.difference(current.ism_positions, current.ism_unmanaged):
+            listed = format_names([*map(quote_name, sorted(hidden))])
+            problem = f"cannot resume the ISM policies of {listed}, because ISM hides them from Shardlift's account; "
+            self._warnings.append(problem + self._format_remedy(HTTPStatus.FORBIDDEN))
+        return hidden
 
     async def _add_policy_steps(self, names: Sequence[str], current: ClusterObjects) -> ClusterObjects:
         """Add the ILM steps of these indices. A step has the date that a shrunk index inherits from its source."""
@@ -212,7 +233,7 @@ class RestoreFinisher:
         if others := [entry.index for entry in others_due if entry.policy == name]:
             return remedies.explain_endangered_indices(others, self._format_resume_command())
         suspension_error = self._policies.unsafe_policies.get(name)
-        if not (suspension_error or {*current.unreadable} - {SM_OBJECTS}):
+        if not (suspension_error or {*current.unreadable} - {HIDDEN_ISM_OBJECTS, SM_OBJECTS}):
             return None
         if suspension_error and suspension_error.status != HTTPStatus.FORBIDDEN:
             reason = f"it would delete a restored index, and could not be suspended: {suspension_error.message}"
@@ -248,7 +269,7 @@ class RestoreFinisher:
         if self.may_be_foreign and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
             warnings.append(files)
         # Aliases report their own problems.
-        if skipped := [entry for entry in saved.unreadable if entry in {ISM_OBJECTS, SM_OBJECTS}]:
+        if skipped := [entry for entry in saved.unreadable if entry in {ISM_OBJECTS, HIDDEN_ISM_OBJECTS, SM_OBJECTS}]:
             warnings.append(f"Shardlift could not read the {' and '.join(skipped)} when it took this snapshot")
         if ISM_OBJECTS in current.unreadable:
             problem = "cannot resume the ISM policies of the restored indices, or check whether ISM will delete them"

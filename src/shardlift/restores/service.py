@@ -446,17 +446,19 @@ async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedR
     warnings += warn_about_unfinished_copies(unfinished - plan.indices.keys(), contents)
     require_restore_space(plan, target.name, nodes, settings)
     placement = await plan_placement(engine, target, plan, request.saved)
-    has_positions = oldest.engine is EngineKind.OPENSEARCH and get_saved_ism_state(request.saved) is not None
-    exempts_from_ism = has_positions and await _may_have_ism_policies(engine)
+    exempts_from_ism = oldest.engine is EngineKind.OPENSEARCH and await _needs_ism_exemption(engine, request.saved)
     return _PlannedRestore(
         plan, repository, contents, existing_names, streams, oldest, warnings, placement, exempts_from_ism
     )
 
 
-async def _may_have_ism_policies(engine: Engine) -> bool:
+async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:
+    """Without saved positions, the templates choose the policies, unless ISM may hide what they would attach."""
+    has_positions = get_saved_ism_state(saved) is not None
     try:
-        return await engine.ism.has_policies()
+        ism = await engine.ism.read_policies()
     except EngineError as error:
         if error.status is None:
             raise
-        return True  # only the plugin can deny the request, or fail to search its index
+        return has_positions  # only the plugin can deny the request, or fail to search its index
+    return ism.may_have_policies if has_positions else ism.may_lack_policies

@@ -28,7 +28,7 @@ class RestoreSubmitter:
     """Sends the requests of one restore.
 
     `plan`: it loses its aliases once the engine refuses them.
-    `exempts_from_ism`: the target may have ISM templates, and Shardlift knows which policies the indices had.
+    `exempts_from_ism`: the target may have ISM templates, and they must not choose the indices' policies.
     `accepted`: the names in the requests that the engine has accepted.
     """
 

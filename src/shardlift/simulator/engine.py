@@ -255,9 +255,9 @@ class _BaseSimEngine(Engine):
     async def clear_voting_exclusions(self) -> None:
         await self._calls.change("clear_voting_exclusions", "", membership.clear_exclusions)
 
-    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
+    async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
         if engine is EngineKind.OPENSEARCH and self._calls.world.surroundings.ism_policies:
-            return await fetch_ism_status(self.ism)
+            return await fetch_ism_status(self.ism, expected)
         async with self._calls.read("policies") as world:
             steps = world.surroundings.steps
             errors = tuple(PolicyError(name, step.action) for name, step in steps.items() if step.has_failed)

@@ -12,23 +12,37 @@ from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.index_creation import make_refusal
 from shardlift.simulator.ism_jobs import IsmBody, IsmJob
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.backend_roles import ISM_FILTER
 lazy from shardlift.engine.calls import Call
 
 _POLICY_KEYS = ("index.plugins.index_state_management.policy_id", "index.opendistro.index_state_management.policy_id")
 
 
 class SimIsmRequester:
-    """An `engine.calls.Requester` for the paths below `/_plugins/_ism`."""
+    """An `engine.calls.Requester` for the requests of `engine.ism`."""
 
     def __init__(self, calls: SimCalls) -> None:
         self._calls = calls
 
     async def __call__[T](self, call: Call, read: Callable[[Any], T], /) -> T:
+        if not call.path.startswith("/_plugins/_ism/"):
+            return read(_describe_context(self._calls.world, call.path))
         action, _, names = call.path.removeprefix("/_plugins/_ism/").partition("/")
         if call.method != "GET":
             return read(await self._calls.change(f"ism_{action}", unquote(names), lambda world: respond(world, call)))
         async with self._calls.read(f"ism_{action}", unquote(names)) as world:
             return read(respond(world, call))
+
+
+def _describe_context(world: SimWorld, path: str) -> IsmBody:
+    """Return the response to one of the requests that show whether ISM has hidden something."""
+    responses: dict[str, IsmBody] = {
+        "/_cluster/settings": {"defaults": {ISM_FILTER: "true" if world.surroundings.ism_hidden_policies else "false"}},
+        "/_cluster/state/metadata": {"metadata": {"indices": {name: {"state": "open"} for name in world.indices}}},
+        "/_plugins/_security/authinfo": {"roles": ["shardlift"]},
+        "/_plugins/_security/whoami": {"is_admin": False},
+    }
+    return responses[path]
 
 
 def respond(world: SimWorld, call: Call) -> IsmBody:
@@ -47,6 +61,7 @@ def respond(world: SimWorld, call: Call) -> IsmBody:
     entries = [
         {"_id": name, "_seq_no": document.seq_no, "_primary_term": 1, "policy": deepcopy(document.body)}
         for name, document in sorted(world.surroundings.ism_policies.items())
+        if name not in world.surroundings.ism_hidden_policies
     ]
     return {"policies": entries, "total_policies": len(entries)}
 
@@ -55,6 +70,8 @@ def _explain(world: SimWorld, names: Sequence[str], *, shows_policy: bool) -> Is
     jobs = world.surroundings.ism_jobs
     response: IsmBody = {}
     for name in names or sorted(jobs):
+        if name in world.surroundings.ism_hidden_indices:
+            continue
         if name in jobs:
             response[name] = _describe_job(world, name, jobs[name])
             response[name] |= {"policy": deepcopy(jobs[name].policy.body)} if shows_policy else {}

@@ -27,14 +27,13 @@ class SimObjects:
         async with self._calls.read("objects", engine) as world:
             objects, has_ism = _build_objects(world), bool(world.surroundings.ism_policies)
         if not has_ism:
-            return objects
+            return replace(objects, ism_unmanaged=tuple(objects.indices))
         try:
-            state = await RestIsm(SimIsmRequester(self._calls)).read()
+            state = await RestIsm(SimIsmRequester(self._calls)).read(expected=objects.indices)
         except EngineError as error:
             errors = {} if error.status == HTTPStatus.FORBIDDEN else {ISM_OBJECTS: error.message}
             return replace(objects, unreadable=(ISM_OBJECTS,), read_errors=errors)
-        definitions = {**objects.definitions, ObjectKind.ISM_POLICY: state.policies}
-        return replace(objects, definitions=definitions, ism_positions=state.positions)
+        return objects.add_ism_state(state)
 
     async def read_metadata(self) -> ClusterObjects:
         async with self._calls.read("objects") as world:

@@ -26,6 +26,8 @@ class Surroundings:
     `deletions`: the Unix time of the latest deletion of each name.
     `followed`: the indices that another cluster replicates.
     `forbidden`: the calls that Shardlift's account has no privilege for.
+    `ism_hidden_indices`: the indices on which that account lacks ISM's index permission.
+    `ism_hidden_policies`: the policies of other backend roles. If there are any, ISM filters by backend roles.
     """
 
     templates: dict[str, Body] = field(default_factory=dict)
@@ -44,6 +46,8 @@ class Surroundings:
     deletions: dict[str, float] = field(default_factory=dict)
     followed: set[str] = field(default_factory=set)
     forbidden: set[str] = field(default_factory=set)
+    ism_hidden_indices: set[str] = field(default_factory=set)
+    ism_hidden_policies: set[str] = field(default_factory=set)
     is_ilm_stopped: bool = False
 
     def forget_index(self, name: str) -> None:

@@ -69,7 +69,7 @@ class SnapshotObjectStore:
         # Up to schema 0034, an entry has only the name of each index's ISM policy. A migration cannot decrypt it.
         names = json.loads(text).get("ism_policies", {})
         positions = {index: IsmPosition(policy) for index, policy in names.items()}
-        unreadable = tuple(ISM_OBJECTS if "ISM" in entry else entry for entry in objects.unreadable)
+        unreadable = tuple(ISM_OBJECTS if entry == "ISM assignments" else entry for entry in objects.unreadable)
         return replace(objects, ism_positions=positions or objects.ism_positions, unreadable=unreadable)
 
     async def delete(self, project_id: str, uuid: str) -> None:

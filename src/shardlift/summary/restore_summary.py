@@ -103,7 +103,8 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
     for obj in report.get("unmanaged", ()):
         unmanaged.setdefault((obj["policy"], obj["reason"], obj["is_write_index"]), []).append(quote_name(obj["index"]))
     for (policy, reason, is_write_index), names in unmanaged.items():
-        problem = f"{format_names(names)} cannot continue the ISM policy {quote_name(policy)}: {reason}."
+        outcome = f"cannot continue the ISM policy {quote_name(policy)}" if policy else "received no ISM policy"
+        problem = f"{format_names(names)} {outcome}: {reason}."
         yield (
             problem + _NO_ROLLOVER * is_write_index,
             "No policy deletes such an index. Attach one, or delete it later.",

@@ -39,6 +39,19 @@ async def test_check_names_a_policy_that_has_failed(lab, wording) -> None:
     assert await list_findings(lab, "no_failed_policies") == wording
 
 
+async def test_check_names_an_index_that_ism_hides(lab, wording) -> None:
+    manage_with_ism(lab.world, "index-1", runs=2).has_failed = True
+    lab.world.surroundings.ism_hidden_indices |= {"index-1", ".opendistro-ism-config"}
+    assert await list_findings(lab, "no_failed_policies") == wording
+
+
+async def test_check_names_the_failure_of_a_policy_that_ism_hides(lab) -> None:
+    manage_with_ism(lab.world, "index-1", runs=2).has_failed = True
+    lab.world.surroundings.ism_hidden_policies.add("own")
+    (finding,) = await list_findings(lab, "no_failed_policies")
+    assert "POST _plugins/_ism/retry/index-1" in finding
+
+
 async def test_status_names_a_policy_that_has_failed(lab) -> None:
     manage_with_ism(lab.world, "index-1", runs=2).has_failed = True
     assert [step.commands[-1] for step in (await summarize(lab)).steps] == ["POST _plugins/_ism/retry/index-1"]

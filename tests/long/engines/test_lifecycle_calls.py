@@ -1,4 +1,4 @@
-"""Tests of the requests for ILM that a rebuild sends or prints. Only Elasticsearch 6.8 is available with a real ILM."""
+"""Tests of the requests for ILM that Shardlift sends or prints. Only Elasticsearch 6.8 is available with a real ILM."""
 
 import asyncio
 import base64
@@ -10,9 +10,12 @@ import pytest
 
 from shardlift.engine.clients import connect_to_cluster
 from shardlift.engine.rest import RestEngine
+from shardlift.engine.roles import build_role
 from shardlift.errors import EngineError
+from shardlift.model import EngineKind
 from shardlift.model.access import Access
 from shardlift.model.cluster_objects import ClusterObjects, PolicyStep
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.planning.reindex.policies import find_policy_obstacle, warn_about_repeated_phases
 from tests.support.api.running_server import poll_until
 from tests.support.engine import full_distribution, secured
@@ -28,9 +31,13 @@ PHASES = {
 START = PolicyStep("new", "complete", "complete")
 
 
-def call_engine(cluster: secured.SecuredCluster, call: Callable[[RestEngine], Awaitable[Any]]) -> Any:
+def call_engine(
+    cluster: secured.SecuredCluster,
+    call: Callable[[RestEngine], Awaitable[Any]],
+    login: tuple[str, str] = secured.ADMIN,
+) -> Any:
     async def connect_and_call() -> Any:
-        authorization = f"Basic {base64.b64encode(':'.join(secured.ADMIN).encode()).decode()}"
+        authorization = f"Basic {base64.b64encode(':'.join(login).encode()).decode()}"
         engine, _ = await connect_to_cluster(Access((cluster.nodes[0].url,), authorization, unverified=True))
         async with engine:
             return await call(engine)
@@ -61,6 +68,49 @@ def test_moved_index_skips_earlier_actions_and_cannot_be_moved_twice(cluster: se
     assert cluster.request("GET", "/logs/_settings/index.blocks.*,index.priority").json() == {}
     with pytest.raises(EngineError, match="not on current step"):
         call_engine(cluster, move)
+
+
+def fetch_status(engine: RestEngine) -> Awaitable[PolicyStatus]:
+    return engine.fetch_policy_status(EngineKind.ELASTICSEARCH)
+
+
+def create_account(cluster: secured.SecuredCluster, name: str, role: object) -> tuple[str, str]:
+    password = "Another-horse-5"
+    cluster.request("PUT", f"/_security/role/{name}", role).raise_for_status()
+    cluster.request("PUT", f"/_security/user/{name}", {"password": password, "roles": [name]}).raise_for_status()
+    return name, password
+
+
+@pytest.fixture(scope="module")
+def narrow_account(cluster: secured.SecuredCluster) -> tuple[str, str]:
+    """An account that may explain `seen`, but not `unseen`. One that may explain no index gets an error."""
+    for name in ("seen", "unseen"):
+        cluster.request("PUT", f"/{name}", {"settings": {"lifecycle.name": "tiers"}}).raise_for_status()
+    role = {"cluster": ["monitor"], "indices": [{"names": ["seen"], "privileges": ["view_index_metadata"]}]}
+    return create_account(cluster, "narrow", role)
+
+
+def test_status_names_the_indices_that_the_account_may_not_explain(
+    cluster: secured.SecuredCluster, narrow_account: tuple[str, str]
+) -> None:
+    assert {"seen", "unseen"}.intersection(call_engine(cluster, fetch_status, narrow_account).hidden) == {"unseen"}
+
+
+def test_step_that_the_account_may_not_read_is_an_error(
+    cluster: secured.SecuredCluster, narrow_account: tuple[str, str]
+) -> None:
+    with pytest.raises(EngineError) as caught:
+        call_engine(cluster, lambda engine: engine.restores.fetch_policy_steps(["seen", "unseen"]), narrow_account)
+    assert caught.value.status == 403
+
+
+def test_role_for_upgrades_explains_open_and_closed_indices(cluster: secured.SecuredCluster) -> None:
+    login = create_account(cluster, "upgrader", build_role(EngineKind.ELASTICSEARCH, upgrades=True))
+    for name in ("open", "closed"):
+        cluster.request("PUT", f"/{name}", {"settings": {"lifecycle.name": "tiers"}}).raise_for_status()
+    cluster.request("POST", "/closed/_close").raise_for_status()
+    status = call_engine(cluster, fetch_status, login)
+    assert (status.errors, status.hidden) == ((), ())
 
 
 def test_advice_starts_ilm_and_removes_a_policy(cluster: secured.SecuredCluster) -> None:

@@ -149,6 +149,49 @@ async def test_unreadable_policies_need_an_exemption(lab) -> None:
     assert (await plan_rebuild(lab)).findings == ()
 
 
+async def test_plan_refuses_an_index_that_ism_hides(lab, wording) -> None:
+    manage_with_ism(lab.world, OLD, runs=2)
+    lab.world.surroundings.ism_hidden_indices.add(OLD)
+    assert list(map(str, (await plan_rebuild(lab)).findings)) == wording
+
+
+async def test_rebuild_refuses_an_index_that_ism_hides(lab) -> None:
+    manage_with_ism(lab.world, OLD, runs=2)
+    lab.world.surroundings.ism_hidden_indices.add(OLD)
+    with pytest.raises(ShardliftError, match="its ISM policy is unknown"):
+        await rebuild(lab)
+    assert_unchanged(lab)
+
+
+async def test_other_index_that_ism_hides_is_no_obstacle(lab) -> None:
+    manage_with_ism(lab.world, "index-1", runs=2)
+    lab.world.surroundings.ism_hidden_indices.add("index-1")
+    assert (await plan_rebuild(lab)).findings == ()
+
+
+async def test_index_that_ism_hides_during_the_copy_is_kept(lab) -> None:
+    def hide(when: str, call: str, _where: str) -> None:
+        if (when, call) == ("after", "begin_reindex"):
+            lab.world.surroundings.ism_hidden_indices.add(OLD)
+
+    await add_catch_all(lab)
+    lab.fault = hide
+    with pytest.raises(ShardliftError, match="ISM now hides"):
+        await rebuild(lab)
+
+
+async def test_plan_refuses_an_index_whose_policy_is_hidden(lab, wording) -> None:
+    manage_with_ism(lab.world, OLD, runs=2)
+    lab.world.surroundings.ism_hidden_policies.add("own")
+    assert list(map(str, (await plan_rebuild(lab)).findings)) == wording
+
+
+async def test_copy_gets_no_policy_from_a_hidden_template(lab) -> None:
+    await add_catch_all(lab)
+    lab.world.surroundings.ism_hidden_policies.add("all")
+    assert (await rebuild(lab))[1] is None
+
+
 async def test_shrink_that_starts_during_the_copy_keeps_the_original_and_its_block(lab) -> None:
     def start_shrink(when: str, call: str, _where: str) -> None:
         if (when, call) == ("after", "begin_reindex"):

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import update
 
 from shardlift.errors import EngineError
+from shardlift.model.cluster_objects import HIDDEN_ISM_OBJECTS
 from shardlift.model.ism import ISM_ROLLOVER_ALIAS, IsmPolicy
 from shardlift.model.restore import NO_INDICES, RestoreOptions, RestoreReport
 from shardlift.model.values.renaming import RenamePattern
@@ -55,6 +56,25 @@ async def restore(lab, indices: str = LOGS, *, replace: bool = False, rename: st
     await lab.clock.sleep(60)
     run_ism(lab.world, 6)
     return started.report
+
+
+async def store_objects(lab, objects: object) -> None:
+    """Replace the objects that are saved with the snapshot."""
+    packed = base64.b64encode(zlib.compress(json.dumps(objects).encode())).decode()
+    label = f"snapshot_objects/{lab.cluster.project_id}/{lab.world.snapshots['saved'].uuid}"
+    encrypted = Encryption(lab.service.settings.master_key_path).encrypt(packed, label)
+    await write_rows(lab.service.store.database, update(snapshot_objects).values(encrypted=encrypted))
+
+
+async def create_expiring_index(lab) -> None:
+    """Create `books`, to which a template attaches the policy `all`. That deletes it after an hour."""
+    ism.put_policy(lab.world, "all", build_policy(EXPIRING, "*"))
+    await lab.clock.sleep(1)
+    lab.world.create_index(IndexSpec("books", 1, 0, 1000))
+
+
+def list_unmanaged(report: RestoreReport) -> list[tuple[str, str]]:
+    return [(entry.index, entry.policy) for entry in report.unmanaged]
 
 
 def describe_job(lab, index: str = LOGS) -> tuple[str, str, str] | None:
@@ -162,9 +182,7 @@ async def test_deleted_policy_is_created_without_the_date_of_its_template(lab) -
 
 
 async def test_template_does_not_delete_an_index_from_a_foreign_snapshot_at_once(lab) -> None:
-    ism.put_policy(lab.world, "all", build_policy(EXPIRING, "*"))
-    await lab.clock.sleep(1)
-    lab.world.create_index(IndexSpec("books", 1, 0, 1000))
+    await create_expiring_index(lab)
     snapshots.start_snapshot(lab.world, "saved", "*")
     await lab.clock.sleep(7200)
     assert [entry.policy for entry in (await restore(lab, "books")).suspended] == ["all"]
@@ -187,13 +205,88 @@ async def test_restore_warns_if_ism_cannot_be_read(lab, status: int, wording) ->
 async def test_policy_names_that_an_earlier_release_has_saved_are_used(lab) -> None:
     manage_with_ism(lab.world, LOGS, runs=2)
     await take_snapshot(lab)
-    stored = json.dumps({"ism_policies": {LOGS: "own"}, "aliases": {LOGS: {"logs": {"is_write_index": True}}}})
-    packed = base64.b64encode(zlib.compress(stored.encode())).decode()
-    label = f"snapshot_objects/{lab.cluster.project_id}/{lab.world.snapshots['saved'].uuid}"
-    encrypted = Encryption(lab.service.settings.master_key_path).encrypt(packed, label)
-    await write_rows(lab.service.store.database, update(snapshot_objects).values(encrypted=encrypted))
+    await store_objects(lab, {"ism_policies": {LOGS: "own"}, "aliases": {LOGS: {"logs": {"is_write_index": True}}}})
     await restore(lab)
     assert describe_job(lab) == ("own", "hot", "condition_not_met")
+
+
+@pytest.mark.parametrize(
+    "objects",
+    [
+        {"definitions": {"ism_policy": {"all": {"policy": build_policy(EXPIRING, "*")}}}, "ism_positions": {}},
+        {"ism_positions": {LOGS: {"policy": "all"}}},
+        {},
+    ],
+    ids=["no index", "only other indices", "no policy"],
+)
+async def test_index_that_an_earlier_release_has_not_seen_in_ism_is_listed(lab, objects: object) -> None:
+    await create_expiring_index(lab)
+    await take_snapshot(lab)
+    await store_objects(lab, objects)
+    assert list_unmanaged(await restore(lab, "books")) == [("books", "")]
+    assert describe_job(lab, "books") is None
+
+
+async def test_snapshot_of_an_earlier_release_lists_nothing_without_ism(lab) -> None:
+    await take_snapshot(lab)
+    await store_objects(lab, {})
+    assert describe_problems(await restore(lab)) == []
+
+
+@pytest.mark.parametrize("has_policy_before", [False, True])
+async def test_index_that_is_known_to_have_had_no_policy_is_not_listed(lab, has_policy_before: bool) -> None:
+    if has_policy_before:
+        ism.put_policy(lab.world, "earlier", build_policy(EXPIRING))
+    await take_snapshot(lab)
+    ism.put_policy(lab.world, "later", build_policy(EXPIRING))
+    assert describe_problems(await restore(lab)) == []
+
+
+async def test_snapshot_reports_that_ism_hides_an_index(lab) -> None:
+    manage_with_ism(lab.world, LOGS, runs=2)
+    lab.world.surroundings.ism_hidden_indices.add(LOGS)
+    assert (await lab.service.snapshots.create(lab.cluster, "saved")).skipped == (HIDDEN_ISM_OBJECTS,)
+
+
+async def test_index_that_ism_has_hidden_from_the_snapshot_is_listed(lab, wording) -> None:
+    await create_expiring_index(lab)
+    lab.world.surroundings.ism_hidden_indices.add("books")
+    await take_snapshot(lab)
+    lab.world.surroundings.ism_hidden_indices.clear()
+    assert describe_problems(await restore(lab, "books")) == wording
+
+
+async def test_index_that_ism_hides_from_the_restore_is_completed_later(lab, wording) -> None:
+    manage_with_ism(lab.world, LOGS, EXPIRING, runs=3)
+    await take_snapshot(lab)
+    lab.world.surroundings.ism_hidden_indices.add(LOGS)
+    assert describe_problems(await restore(lab, replace=True)) == wording
+    lab.world.surroundings.ism_hidden_indices.clear()
+    assert [entry.index for entry in (await restore(lab, NO_INDICES)).suspended] == [LOGS]
+
+
+async def test_hidden_policy_continues_once_the_account_can_see_it(lab, wording) -> None:
+    manage_with_ism(lab.world, LOGS, runs=2)
+    lab.world.surroundings.ism_hidden_policies.add("own")
+    await take_snapshot(lab)
+    assert describe_problems(await restore(lab)) == wording
+    lab.world.surroundings.ism_hidden_policies.clear()
+    await restore(lab, NO_INDICES)
+    assert describe_job(lab) == ("own", "hot", "condition_not_met")
+
+
+@pytest.mark.parametrize("is_own_snapshot", [False, True])
+async def test_template_of_a_hidden_policy_does_not_delete_a_restored_index(lab, is_own_snapshot: bool) -> None:
+    await create_expiring_index(lab)
+    lab.world.surroundings.ism_hidden_policies.add("all")
+    if is_own_snapshot:
+        await take_snapshot(lab)
+    else:
+        snapshots.start_snapshot(lab.world, "saved", "*")
+    await lab.clock.sleep(7200)
+    report = await restore(lab, "books")
+    assert "books" in lab.world.indices
+    assert describe_problems(report) != []
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,8 @@ def test_positions_of_the_real_plugin_are_parsed() -> None:
     assert positions["app-000001"].action_since_ms is None, "its rollover has finished"
     assert positions["app-000002"] == IsmPosition("app", state="")
     assert [name for name, position in positions.items() if position.has_failed] == ["legacy-1"]
-    assert versions["audit-000001"] == requests.parse_policies(load("2.19.1-policies"))[1]["audit"]
+    _, current = requests.parse_policies(load("2.19.1-policies")) or ({}, {})
+    assert versions["audit-000001"] == current["audit"]
 
 
 def test_timeout_of_the_real_plugin_is_a_failure() -> None:

@@ -54,10 +54,10 @@ async def observe_cluster_for_check(
 
 
 async def add_policy_status(engine: Engine, observation: Observation) -> Observation:
-    if not find_managed_indices(observation):
+    if not (managed := find_managed_indices(observation)):
         return observation
     try:
-        status = await engine.fetch_policy_status(observation.nodes[0].engine)
+        status = await engine.fetch_policy_status(observation.nodes[0].engine, managed)
     except EngineError:
         status = PolicyStatus(errors=None)
     return replace(observation, policies=status)

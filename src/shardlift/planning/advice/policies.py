@@ -5,12 +5,18 @@ from collections.abc import Iterator, Sequence
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
+from shardlift.model import EngineKind
 from shardlift.model.lifecycle import PolicyError
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.lifecycle_work import ILM_PIN, ISM_PIN
 
 ISM_IS_IDLE = "ISM runs no policies while the nodes have different versions"
 _REQUESTS_MAX = 10
+
+
+def advise_on_hidden_status(engine: EngineKind) -> str:
+    """Return the remedy for an account from which the engine hides the policy status of an index."""
+    return advise("give the account the role shardlift as `shardlift cluster role {} --upgrade` prints it", engine)
 
 
 def advise_on_pin(index: str, setting: str) -> str:

@@ -38,7 +38,7 @@ def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) ->
         remedy = _REMEDIES[decider](rule_input, name, None)  # without the index's own settings
         return remedy + f"; the lifecycle policy {quote_name(policy)} manages the allocation settings of the index"
     if decider == "filter" and may_ism_set(rule_input.observation, name, "allocation"):
-        verb = "may set" if rule_input.observation.policies.ism_actions is None else "sets"
+        verb = "sets" if name in (rule_input.observation.policies.ism_actions or {}) else "may set"
         remedy = _REMEDIES[decider](rule_input, name, None)
         return (
             remedy + f"; an ISM policy {verb} the allocation filters of the index, and of the next ones in its series"

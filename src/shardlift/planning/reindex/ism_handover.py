@@ -12,10 +12,10 @@ from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, IndexBody
 from shardlift.model.finding import FindingTag
-from shardlift.model.ism import ISM_OFF, OPEN_DISTRO_ISM_OFF, IsmPolicy, IsmPosition, IsmState
+from shardlift.model.ism import ISM_INDEX_PERMISSION, ISM_OFF, OPEN_DISTRO_ISM_OFF, IsmPolicy, IsmPosition, IsmState
 from shardlift.model.lifecycle import parse_ms
 from shardlift.model.reindexing import IsmHandover
-from shardlift.planning.advice.policies import advise_on_pin
+from shardlift.planning.advice.policies import advise_on_hidden_status, advise_on_pin
 from shardlift.planning.ism_resumption import (
     IsmFacts,
     find_resume_obstacle,
@@ -52,6 +52,9 @@ class IsmCheck:
         """Return why the copy `new` cannot continue like the original. `rolls_over`: that is rolled over first."""
         if self._unknown_reason:
             return self._require_exemption(old, new, "an ISM policy may manage it", self._unknown_reason)
+        if old.name in self._ism.hidden:
+            evidence = f"ISM omits the index, as it does for an account without {ISM_INDEX_PERMISSION}"
+            return CopyObstacle("its ISM policy is unknown", evidence, advise_on_hidden_status(EngineKind.OPENSEARCH))
         if ISM_PIN in old.settings and old.name not in self._shrinking and self._shrinking:
             evidence = f"it is pinned to a node, and ISM is shrinking {format_names(self._shrinking)}"
             waiting = "try again when that has finished"
@@ -70,6 +73,8 @@ class IsmCheck:
         elif position.has_failed:
             retry = request("POST _plugins/_ism/retry/{}", old.name)
             remedy = advise("fix the cause of the failure, and send {}; or {}", retry, remedy)
+        elif self._ism.may_lack_policies and position.policy not in self._ism.policies:
+            remedy = advise("give the account a backend role of the policy's author; or {}", remedy)
         elif position.is_outdated:
             update = request("POST _plugins/_ism/change_policy/{}", old.name, body={"policy_id": position.policy})
             remedy = advise("apply the current version with {}, and wait for ISM's next runs; or {}", update, remedy)
@@ -94,7 +99,7 @@ class IsmCheck:
         if new == old.name:
             return "a system index loses its policy in a rebuild"
         if (policy := self._ism.find_policy(position.policy)) is None:
-            return "that policy has been deleted"
+            return "that policy has been deleted" + ", or is hidden from the account" * self._ism.may_lack_policies
         if problem := find_resume_obstacle(position, policy, has_rollover_time=False):
             return problem
         if unknown := sorted(list_conditions_ahead(policy, position.state or policy.default_state) - _KNOWN_CONDITIONS):
@@ -114,7 +119,7 @@ class IsmCheck:
 
     def plan_handover(self, old: IndexBody, *, is_rolled_over: bool) -> IsmHandover | None:
         """Return what the copy needs, or None without ISM. The index must have no obstacle."""
-        if not self._ism.policies:
+        if not self._ism.may_have_policies:
             return None
         handover = IsmHandover(tuple(key for key in ISM_OFF if str(old.settings.get(key)).lower() != "false"))
         if (position := self._find_position(old.name)) is None:
@@ -149,6 +154,8 @@ def find_ism_change(index: str, handover: IsmHandover, ism: IsmState) -> str:
 
     A later state is no obstacle by itself, because the copy then takes the same steps.
     """
+    if index in ism.hidden:
+        return f"ISM now hides {index} from the account"
     position, resumption = ism.positions.get(index), handover.resumption
     if resumption is None:
         return "" if position is None or position.is_completed else f"ISM has started to manage {index}"

@@ -3,13 +3,16 @@
 A snapshot has no ISM state. A restore exempts its indices from every `ism_template`, and then attaches the policy that
 was saved with the snapshot. If none were saved, the templates apply, and the restore corrects their effect. An index
 that it has overwritten keeps its UUID, and with that its current position.
+
+If ISM has hidden an index or a policy from the account, the index stays exempt and is reported. A template is no
+substitute, because it could delete an index that an operator had detached in order to keep it.
 """
 
 import re
 from dataclasses import dataclass, replace
 
 from shardlift.messages.quoting import quote_name
-from shardlift.model.cluster_objects import ISM_OBJECTS, ClusterObjects
+from shardlift.model.cluster_objects import HIDDEN_ISM_OBJECTS, ISM_OBJECTS, ClusterObjects
 from shardlift.model.ism import ISM_OFF, IsmPolicy, IsmPosition, IsmResumption, IsmState
 from shardlift.model.lifecycle import parse_ms
 from shardlift.planning.ism_resumption import (
@@ -31,6 +34,7 @@ _INDEX_PLACEHOLDER = re.compile(r"\{\{ ?ctx\.index ?\}\}")
 class IsmDecision:
     """What to do with a restored index and its policy. Without an `obstacle` or `is_due`, the policy continues.
 
+    `policy`: empty if it is unknown, which is an obstacle.
     `is_attached`: ISM manages the index already, or a template may be about to attach the policy.
     `resumption`: where the policy continues, or could. It is None if there is an obstacle.
     `keeps_position`: the index stays where it is.
@@ -61,8 +65,10 @@ class IsmRestoreCheck:
     def __init__(self, saved: ClusterObjects | None, target: ClusterObjects, now_ms: int) -> None:
         self._saved = get_saved_ism_state(saved)
         self._target = target
+        self._is_target_incomplete = HIDDEN_ISM_OBJECTS in target.unreadable
         self._now_ms = now_ms
-        self._templates = IsmTemplates(target.ism.policies)
+        self._ism = target.ism
+        self._templates = IsmTemplates(self._ism.policies)
         self._writers = target.find_write_indices()
         self._streams = {index: stream for stream, members in target.data_streams.items() for index in members}
         self._names = {*target.indices, *target.group_by_alias()}
@@ -72,13 +78,18 @@ class IsmRestoreCheck:
         current, saved = self._target.ism_positions.get(new), self._find_saved_position(old, new)
         keeps_position = current is not None and self._is_own_progress(current, saved)
         position = current if keeps_position else saved
-        if position is None or position.is_completed or (keeps_position and position.has_failed):
-            return None
         is_write_index = self._writers.get(self._find_series(new)) == new
         is_attached = current is not None or self._saved is None
+        if position is None and self._may_have_had_policy(old):
+            return IsmDecision(
+                new, "", is_attached, obstacle=self._describe_unknown(new), is_write_index=is_write_index
+            )
+        if position is None or position.is_completed or (keeps_position and position.has_failed):
+            return None
         decision = IsmDecision(new, position.policy, is_attached, is_write_index=is_write_index)
-        if (policy := self._target.ism.find_policy(position.policy)) is None:
-            return replace(decision, obstacle="the policy does not exist")
+        if (policy := self._ism.find_policy(position.policy)) is None:
+            hidden = ", or is hidden from the account" * self._is_target_incomplete
+            return replace(decision, obstacle=f"the policy does not exist{hidden}")
         links = self._target.indices[new]
         awaits_rollover = is_write_index and links.rolled_over_ms is None
         if position.state is None and awaits_rollover:
@@ -119,13 +130,28 @@ class IsmRestoreCheck:
         """Without saved positions, assume the policy that ISM would have attached by itself."""
         if self._saved is not None:
             return self._saved.positions.get(old)
-        created_ms = parse_ms(self._target.indices[new].settings.get("index.creation_date", ""))
-        policy = self._templates.find_policy(self._streams.get(new, new), created_ms)
+        policy = self._find_template_policy(new)
         return None if policy is None else IsmPosition(policy)
+
+    def _find_template_policy(self, index: str) -> str | None:
+        created_ms = parse_ms(self._target.indices[index].settings.get("index.creation_date", ""))
+        return self._templates.find_policy(self._streams.get(index, index), created_ms)
+
+    def _may_have_had_policy(self, old: str) -> bool:
+        """Return whether the index may lack a saved position only because ISM has hidden something."""
+        if self._saved is None:
+            return self._is_target_incomplete
+        uses_ism = bool(self._saved.policies or self._ism.policies) or self._is_target_incomplete
+        return uses_ism and old not in self._saved.unmanaged
+
+    def _describe_unknown(self, index: str) -> str:
+        policy = self._find_template_policy(index)
+        match = f", but the ism_template of {quote_name(policy)} matches" if policy else ""
+        return f"the policy at the time of the snapshot is unknown{match}"
 
     def _is_own_progress(self, current: IsmPosition, saved: IsmPosition | None) -> bool:
         """Return false if a template or an interrupted restore has attached the policy, at its first state."""
-        policy = self._target.ism.find_policy(current.policy)
+        policy = self._ism.find_policy(current.policy)
         if saved is None or policy is None or saved.policy != current.policy:
             return True
         if not policy.has_state(saved.state or ""):

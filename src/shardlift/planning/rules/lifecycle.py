@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import Finding
-from shardlift.planning.advice.policies import ISM_IS_IDLE
+from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_on_hidden_status
 from shardlift.planning.lifecycle_work import find_pinned_indices
 from shardlift.planning.policy_findings import (
     find_stuck_pins,
@@ -42,9 +42,18 @@ def no_pinned_indices(rule_input: RuleInput) -> Iterator[Finding]:
 def no_failed_policies(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the lifecycle policy of an index has failed, because it no longer rolls over or deletes that index.
 
-    The task does not depend on it, but the disks can fill meanwhile. On OpenSearch, the account needs the upgrade role.
+    The task does not depend on it, but the disks can fill meanwhile. On OpenSearch and Elasticsearch 6.8, the account
+    needs the upgrade role.
     """
-    yield from iter_failed_policy_findings(rule_input.observation)
+    observation = rule_input.observation
+    yield from iter_failed_policy_findings(observation)
+    if hidden := observation.policies.hidden:
+        yield informs(
+            format_names(hidden),
+            reason=f"cannot check the lifecycle policy of {pluralize(len(hidden), 'index', 'indices')}",
+            evidence="the engine omits each index whose policy status the account may not read",
+            remedy=advise_on_hidden_status(observation.oldest_node.engine),
+        )
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING, kinds=UPGRADES)

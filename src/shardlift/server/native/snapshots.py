@@ -94,7 +94,7 @@ class UnmanagedIndexDocument(Document):
     """A restored index that cannot continue its ISM policy, and has none."""
 
     index: str = Field(description="The restored index")
-    policy: str = Field(description="The policy that it had")
+    policy: str = Field(description="The policy that it had; empty if that is unknown")
     reason: str = Field(description="Why it cannot continue")
     is_write_index: bool = Field(description="Whether its alias or data stream no longer rolls over")
 
