@@ -233,9 +233,13 @@ class DriverError(ShardliftError):
 
 
 class HookError(ShardliftError):
-    """A call to the cluster's load balancer failed. The node may still be receiving client requests."""
+    """A call to the cluster's load balancer failed. The node may still be receiving client requests.
+
+    `output`: the last lines that a hook's program has printed, which only the owner may see.
+    """
 
     code = "hook"
+    output: tuple[str, ...] = ()
 
 
 _KINDS = {kind.code: kind for kind in (UsageError, NotFoundError, BusyError, FencedError, DriverError, HookError)}

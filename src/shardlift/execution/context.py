@@ -9,6 +9,7 @@ from shardlift.errors import ShardliftError
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.dependent_units import DependentUnits
 from shardlift.execution.load_balancer import ClusterLoadBalancer
+from shardlift.execution.program_output import StepOutput
 from shardlift.execution.requested_snapshots import RequestedSnapshots
 from shardlift.execution.task_snapshots import TaskSnapshots
 from shardlift.execution.undo_log import UndoLog
@@ -33,6 +34,7 @@ from shardlift.model.observation import LARGE_CLUSTER_NODES
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Journal, TaskControlState
+from shardlift.store.program_outputs import ProgramOutputStore
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import Deadline
 
@@ -142,6 +144,7 @@ class ClusterContext:
     with_node_address: Callable[[Cluster, str, str, NewHost | None], Cluster]
     get_image: Callable[[str], Image]
     read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
+    outputs: ProgramOutputStore
     claim: ClusterClaim
     snapshots: RequestedSnapshots
     repeat_check: Callable[[Task], Awaitable[tuple[Finding, ...]]]
@@ -166,6 +169,7 @@ class StepContext:
     `relocate`: records the node's new address.
     `count_recoveries`: updates the task's statistics with the recoveries of a node's indices, or of all.
     `wait_for_access`, `record_join`: see `AccessWait`.
+    `output`: where to put what the owner's programs print. It must not be in a message or in the evidence.
     `also_down`: other nodes that are down at the same time, such as the rest of the batch.
     `host_command_progress`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
@@ -202,6 +206,7 @@ class StepContext:
     wait_for_access: Callable[[], Awaitable[None]]
     record_join: Callable[[], None]
     read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
+    output: StepOutput
     snapshots: TaskSnapshots
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()

@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import HookError
+from shardlift.execution.program_output import StepOutput
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, Node, TrafficHook
+from shardlift.model import Cluster, Node, SubStep, TrafficHook
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import Journal, SettingChange
+from shardlift.store.program_outputs import ProgramOutputStore
 from shardlift.timing.clock import Clock
 
 _TRIES = 3
@@ -38,6 +40,7 @@ class ClusterLoadBalancer:
     engine: Engine
     clock: Clock
     task_id: str
+    outputs: ProgramOutputStore
     hook_error: str | None = None
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -90,7 +93,7 @@ class ClusterLoadBalancer:
             return ()
         notes = []
         members = {member.name: member for member in await self.engine.fetch_nodes()}
-        for name in dict.fromkeys(change.ours for change in changes):
+        for name, task_id in {change.ours: change.task_id for change in changes}.items():
             node = next((candidate for candidate in self.cluster.nodes if candidate.name == name), None)
             if node is None or name not in members or not await self.engine.is_reachable(name):
                 notes.append(f"{name} is down or not responding, and stays out of the load balancer until it is up")
@@ -101,7 +104,9 @@ class ClusterLoadBalancer:
             try:
                 await self.restore_node(node)
             except HookError as error:
-                retry = describe_cleanup_retry(self.cluster.name)
+                output = StepOutput(self.outputs, task_id, name, SubStep.CLUSTER_REJOIN)
+                await output.add(error.output)
+                retry = output.extend_remedy(describe_cleanup_retry(self.cluster.name))
                 notes.append(f"{name} is not back in the load balancer yet ({error.message}); {retry}")
         return tuple(notes)
 

@@ -15,6 +15,7 @@ from shardlift.execution.fresh_snapshots import FreshSnapshots
 from shardlift.execution.host_work.host_command import get_host_command_progress
 from shardlift.execution.last_step import index_step_rows
 from shardlift.execution.nodes.resume_state import ResumeState
+from shardlift.execution.program_output import StepOutput
 from shardlift.execution.task_snapshots import TaskSnapshots
 from shardlift.execution.undo_log import UndoLog
 from shardlift.execution.upgrade_periods import UpgradePeriodRecorder
@@ -238,6 +239,7 @@ class TaskRun:
             wait_for_access=self.access_wait.wait,
             record_join=partial(self.access_wait.record_join, plan),
             read_host_command=context.read_host_command,
+            output=StepOutput(context.outputs, task_id, plan.name, step),
             snapshots=self.snapshots,
             policy=self.task.policy,
             also_down=self._also_down[plan.name],

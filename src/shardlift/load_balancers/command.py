@@ -12,7 +12,7 @@ from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
 from shardlift.messages.remedy import advise
 from shardlift.model import Node, TrafficAction, fill_placeholders, get_placeholder_values
 from shardlift.model.secret_arguments import mask_arguments
-from shardlift.processes.subprocesses import DEFAULT_UMASK, format_output_suffix, get_child_environment
+from shardlift.processes.subprocesses import DEFAULT_UMASK, get_child_environment, split_output
 from shardlift.timing.deadlines import active_timeout
 
 _KEPT_BYTES = 2000
@@ -64,18 +64,20 @@ class CommandHook(WriteOnlyLoadBalancer):
             code = None
         finally:
             await _kill_process_group(process)
-        output = format_output_suffix(mask_arguments(tail.decode("utf-8", "replace"), self._argv))
+        if code == 0:
+            return f"{argv[0]} exited with code 0"
         if code is None:
-            raise HookError(
-                f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{output}",
+            failure = HookError(
+                f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s",
                 remedy="find out why it hangs, or increase --timeout, then try again",
             )
-        if code:
-            raise HookError(
-                f"the traffic hook {argv[0]} failed to {action} {node.name}: it exited with code {code}{output}",
+        else:
+            failure = HookError(
+                f"the traffic hook {argv[0]} failed to {action} {node.name}: it exited with code {code}",
                 remedy="run it manually with the same arguments, fix it, then try again",
             )
-        return f"{argv[0]} exited with code 0"
+        failure.output = split_output(mask_arguments(tail.decode("utf-8", "replace"), self._argv))
+        raise failure
 
 
 async def _read_output_tail(process: asyncio.subprocess.Process, tail: bytearray) -> None:

@@ -27,13 +27,15 @@ _POLL_INTERVAL_S = 0.2
 _LAST_READ_S = 5.0
 # Other software reads the files that these programs write, such as HAProxy map files. Only our own files are private.
 DEFAULT_UMASK = 0o022
+OUTPUT_QUOTE = "; its last output was: "
 
 
 @dataclass(frozen=True, slots=True)
 class ProgramResult:
     """The result of running a program.
 
-    `code` is None after a timeout. `output` holds its sanitized last lines as one line, and `lines` may list them.
+    `code` is None after a timeout. `output` holds its sanitized last lines as one line, and `lines` lists them. They
+    can contain secrets, so they are not part of the evidence.
     """
 
     code: int | None
@@ -43,15 +45,14 @@ class ProgramResult:
 
     @property
     def evidence(self) -> dict[str, object]:
-        evidence = {"exit_code": self.code, "took_s": round(self.took_s, 3), "output": self.output}
-        return {**evidence, **({"output_lines": list(self.lines)} if self.lines else {})}
+        return {"exit_code": self.code, "took_s": round(self.took_s, 3)}
 
 
 def format_output_suffix(output: str) -> str:
     """Format the end of a program's output as a suffix for an error message."""
     # A script that fails to start a node often prints the engine's log.
     tail = add_warnings(flatten_output(output)[-_MAX_SHOWN_CHARS:], full_text=output)
-    return f"; its last output was: {tail}" if output.strip() else ""
+    return f"{OUTPUT_QUOTE}{tail}" if output.strip() else ""
 
 
 async def run_program(
@@ -65,7 +66,8 @@ async def run_program(
     start_s = time.monotonic()
     with output.open("ab") as file:
         if not await _acquire_lock(file, start_s + timeout_s):
-            return ProgramResult(None, "an earlier run of the script is still in progress", time.monotonic() - start_s)
+            busy = "an earlier run of the script is still in progress"
+            return ProgramResult(None, busy, time.monotonic() - start_s, (busy,))
         file.truncate(0)
         # An asyncio subprocess would be killed together with the event loop.
         process = subprocess.Popen(  # noqa: ASYNC220, S603  (starts in milliseconds; chosen by the operator)
@@ -76,7 +78,8 @@ async def run_program(
         if code is None:
             await _kill_process_group(process)
         fcntl.flock(file, fcntl.LOCK_UN)  # a service that the program has started may have inherited the lock
-    return ProgramResult(code, _read_tail(output, argv), time.monotonic() - start_s)
+    lines = split_output(_read_tail(output, argv))
+    return ProgramResult(code, " ".join(lines), time.monotonic() - start_s, lines)
 
 
 async def _acquire_lock(file: BinaryIO, deadline_s: float) -> bool:
@@ -137,7 +140,12 @@ def _read_tail(output: Path, argv: Sequence[str]) -> str:
     with output.open("rb") as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - 2 * _TAIL_BYTES))  # more, so that the cut splits no secret
         text = file.read().decode("utf-8", "replace")
-    return flatten_output(mask_arguments(text, argv)[-_TAIL_BYTES:])
+    return mask_arguments(text, argv)[-_TAIL_BYTES:]
+
+
+def split_output(text: str) -> tuple[str, ...]:
+    """Split a program's output into printable lines, without the empty ones."""
+    return tuple(filter(None, map(flatten_output, text.splitlines())))
 
 
 def flatten_output(text: str) -> str:

@@ -39,6 +39,7 @@ from shardlift.store.hooks import HookStore
 from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
+from shardlift.store.program_outputs import ProgramOutputStore
 from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
@@ -99,6 +100,7 @@ class Runner:
         database, encryption = self.store.database, Encryption(self.settings.master_key_path)
         self._hooks = HookStore(database, encryption)
         self._host_commands = HostCommandStore(database, encryption)
+        self._outputs = ProgramOutputStore(database, encryption)
         self._snapshot_starter = SnapshotStarter(
             SnapshotStore(database), SnapshotObjectStore(database, encryption), self.store, self.backend, self.clock
         )
@@ -345,6 +347,7 @@ class Runner:
             with_node_address=self.backend.replace_node_address,
             get_image=partial(self.backend.get_target_image, cluster),
             read_host_command=self._host_commands.read,
+            outputs=self._outputs,
             claim=self._create_claim(cluster),
             snapshots=SnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
             repeat_check=partial(repeat_check, self.store, self.backend, self.clock),
@@ -410,6 +413,7 @@ class Runner:
             engine=engine,
             clock=self.backend.get_clock(cluster, self.clock),
             task_id=task_id,
+            outputs=self._outputs,
             hook_error=unreadable,
         )
 

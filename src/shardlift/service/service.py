@@ -231,6 +231,11 @@ class Service(Subsystems):
         """Return the task's host command with its secret arguments. Raises EncryptionError."""
         return await self.host_commands.read(task.policy)
 
+    @needs_permission(Permission.NAME_PROGRAMS)
+    async def read_program_outputs(self, task: Task) -> dict[tuple[str, int], list[str]]:
+        """Return the lines that the task's host command, script and hook have printed, by node and sub-step."""
+        return await self.program_outputs.load(task.id)
+
     @needs_permission(Permission.READ)
     async def fetch_node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
         """Return the process ID and reported version of each node, including `spares`, by node name."""

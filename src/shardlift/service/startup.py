@@ -48,6 +48,7 @@ async def open_service(
         if had_project and not await service.list_projects():
             raise make_missing_database_error(settings.database_path, had_project, shared=database.shared)
         await service.host_commands.encrypt_migrated()
+        await service.program_outputs.encrypt_migrated()
         try:
             yield service
         finally:

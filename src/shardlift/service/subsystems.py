@@ -34,6 +34,7 @@ from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases
+from shardlift.store.program_outputs import ProgramOutputStore
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
@@ -104,6 +105,7 @@ class Subsystems:
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
         self.host_commands = HostCommandStore(database, self._encryption)
+        self.program_outputs = ProgramOutputStore(database, self._encryption)
         self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task)
         self.rebuilds = Rebuilds(self._jobs, clock)
 

@@ -302,7 +302,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             async with self._simulate_host_change("script", node):
                 simulated.errands |= set() if fails else {task_id}
         await self._get_world(node).clock.sleep(_SCRIPT_S)
-        return ProgramResult(int(fails), "simulated", _SCRIPT_S)
+        return ProgramResult(int(fails), "simulated", _SCRIPT_S, ("simulated",))
 
     async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
         return None

@@ -24,6 +24,7 @@ from shardlift.store.database import Database, fetch_rows, fetch_value, write_ro
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import reencrypt_clusters
 from shardlift.store.host_commands import reencrypt_host_commands
+from shardlift.store.program_outputs import reencrypt_program_outputs
 from shardlift.store.saved_indices import reencrypt_saved_indices
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
@@ -118,6 +119,7 @@ class KeyStore:
                 )
             await reencrypt_clusters(connection, self.encryption)
             await reencrypt_host_commands(connection, self.encryption)
+            await reencrypt_program_outputs(connection, self.encryption)
             await reencrypt_snapshot_objects(connection, self.encryption)
             await reencrypt_saved_indices(connection, self.encryption)
         return len(rows)

@@ -255,6 +255,7 @@ class PostgresqlDatabase(Database):
             async with await open_connection(self._url, autocommit=True) as connection:
                 await connection.execute("VACUUM FULL access_key")
                 await connection.execute("VACUUM FULL host_command")
+                await connection.execute("VACUUM FULL program_output")
                 await connection.execute("VACUUM FULL cluster")
                 await connection.execute("VACUUM FULL snapshot_objects")
                 await connection.execute("VACUUM FULL saved_index")

@@ -396,6 +396,17 @@ step = Table(
     Index("ix_step_of_node", "task_id", "node", "status", "begin"),
 )
 
+# The encrypted lines that the owner's programs have printed in an attempt at a sub-step, as JSON.
+program_output = Table(
+    "program_output",
+    metadata,
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), primary_key=True),
+    Column("node", String(128), primary_key=True),
+    Column("order", Integer, primary_key=True),
+    Column("attempt", Integer, nullable=False),
+    Column("lines", Text, nullable=False),
+)
+
 setting_change = Table(
     "setting_change",
     metadata,

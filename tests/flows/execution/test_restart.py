@@ -39,7 +39,8 @@ async def test_script_and_reboot_run_while_node_is_stopped(lab: SimulationLab, s
     ]
     assert lab.world.failed_writes == 0
     row = done.get_node_steps(task.total[0])[SubStep.NODE_REPLACEMENT]
-    assert {"exit_code", "took_s", "output", "reboot_s"} <= {*row.evidence}
+    assert {"exit_code", "took_s", "reboot_s"} <= {*row.evidence}
+    assert (await lab.service.read_program_outputs(done))[row.node, row.order] == ["simulated"]
 
 
 async def test_script_and_reboot_are_not_repeated_after_crash(lab: SimulationLab, script: Path) -> None:

@@ -1,6 +1,5 @@
 """Tests for command hooks, which remove nodes from a load balancer and add them back."""
 
-import re
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -46,9 +45,9 @@ async def test_hook_error_includes_tail_of_output(fast_home: Path, wording) -> N
     path = write_hook_script(fast_home, "print('x' * 1_000_000); print('no such pool'); sys.exit(3)")
     with pytest.raises(HookError) as error:
         await CommandHook((path, "{action}", "{node}"), 20).remove_node(NODE, None)
-    assert "no such pool" in error.value.message
-    assert re.sub("x{20,}", "<padding>", error.value.message) == wording
-    assert len(error.value.message) < 700
+    assert error.value.output[-1] == "no such pool"
+    assert error.value.message == wording
+    assert len("".join(error.value.output)) <= 2000
     with pytest.raises(HookError) as raised:
         await CommandHook((str(fast_home / "none"),), 5).remove_node(NODE, None)
     assert str(fast_home / "none") in raised.value.message

@@ -1,12 +1,13 @@
-"""Tests that passwords in the arguments of a hook and of a host command reach only the owner.
+"""Tests that passwords in the arguments and the output of a hook and of a host command reach only the owner.
 
-Both programs print their arguments and fail, so that their output is quoted wherever a failure is.
+Both programs print their arguments, and a password that is in none of them. Then they fail.
 """
 
 import json
 import shlex
 import shutil
 import signal
+from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -28,7 +29,8 @@ from tests.support.web_receiver import WebhookReceiver, run_webhook_receiver
 pytestmark = pytest.mark.slow
 
 PASSWORD = "correct-horse"
-FAILING = ["/bin/sh", "-c", 'echo "$@"; exit 1', "sh"]
+PRINTED = "battery-staple"
+FAILING = ["/bin/sh", "-c", f'echo "$@"; echo {b64encode(PRINTED.encode()).decode()} | base64 -d; exit 1', "sh"]
 HOOK = [*FAILING, "-u", f"admin:{PASSWORD}", "{action}", "{node}"]
 HOST_COMMAND = [*FAILING, "-e", f"ansible_become_password={PASSWORD}"]
 CLUSTERS = ("hooked", "scripted")
@@ -80,6 +82,7 @@ async def open_project(home: Path, name: str) -> AsyncIterator[ApiProject]:
 def test_server_leaves_no_password(traces: Traces, place: str) -> None:
     assert "task" in traces.texts[place]
     assert PASSWORD not in traces.texts[place]
+    assert PRINTED not in traces.texts[place]
 
 
 @pytest.mark.long_cases("project-*", "administrator-scripted", "viewer-hooked")
@@ -95,8 +98,21 @@ async def test_no_route_or_page_shows_a_password(home: Path, name: str, level: s
         names |= {"inst_type": "all", "upgrade_type": "cross", "action": "resume"}
         calls = sorted(CALLS, key=lambda call: call.method != "GET")
         texts = {str(call): (await caller.send(call, names)).text for call in calls}
-    assert "its last output was" in texts["GET /tasks/{task_id}"]
-    assert [call for call, text in texts.items() if PASSWORD in text] == []
+    assert "exited with code 1" in texts["GET /tasks/{task_id}"]
+    assert [call for call, text in texts.items() if PASSWORD in text or PRINTED in text] == []
+
+
+@pytest.mark.parametrize("name", CLUSTERS)
+def test_printed_command_shows_the_output_to_the_owner(home: Path, name: str) -> None:
+    steps = json.loads(run_cli_command(home, "task", "show", name, "--json"))["steps"]
+    (command,) = next(step["evidence"]["commands"] for step in steps if step["status"] == "FAILED")
+    assert PRINTED in run_cli_command(home, *shlex.split(command)[1:])
+
+
+def test_owner_sees_the_output_after_a_master_key_rotation(home: Path) -> None:
+    run_cli_command(home, "masterkey", "rotate")
+    steps = json.loads(run_cli_command(home, "task", "show", "scripted", "--json"))["steps"]
+    assert [step["evidence"]["output"] for step in steps if step["status"] == "FAILED"] == [f"-e *** {PRINTED}"]
 
 
 @pytest.mark.parametrize("rotates", [False, True], ids=["", "after a master key rotation"])

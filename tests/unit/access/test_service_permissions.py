@@ -42,7 +42,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 # The service's dependencies, and the components that read clusters on behalf of all authorized users. All other
 # attributes of the service handle requests.
-INTERNAL_ATTRIBUTES = {"settings", "store", "backend", "clock", "sites", "leases", "host_commands"}
+INTERNAL_ATTRIBUTES = {"settings", "store", "backend", "clock", "sites", "leases", "host_commands", "program_outputs"}
 INTERNAL_ATTRIBUTES |= {"activities", "task_changes", "monitor", "memberships", "runner_detector"}
 
 

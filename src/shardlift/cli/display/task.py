@@ -12,6 +12,7 @@ from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
 from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
 from shardlift.cli.display.task_tracker import describe_host_work, format_elapsed_time
+from shardlift.messages.destructive_advice import add_warnings
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
@@ -147,22 +148,28 @@ def _add_nodes(
             output.add_table(
                 ("", "", ""), [_build_step_row(output, task, row, verbose=verbose) for row in started], indent=4
             )
-        _add_script_output(output, task, started, verbose=verbose)
+        _add_program_output(output, task, steps[name], verbose=verbose)
     if rest := names[last:]:
         output.text(
             pluralize(len(rest), "later node"), indent=2, lead=Text.assemble(output.get_status_symbol("later"), " ")
         )
 
 
-def _add_script_output(
-    output: OutputBuffer, task: api.TaskDocument, started: Sequence[api.StepDocument], *, verbose: bool
+def _add_program_output(
+    output: OutputBuffer, task: api.TaskDocument, rows: Sequence[api.StepDocument], *, verbose: bool
 ) -> None:
-    """Add the result of a restart's script and reboot and, if `verbose`, the end of the script's output."""
-    for row in started:
+    """Add the result of a restart's script and reboot, and the output of the owner's programs.
+
+    The output of a program that has succeeded needs `verbose`. A hook has an output only if it has failed.
+    """
+    for row in rows:
         if (result := describe_host_work(task, row)) and not verbose:
             output.text(result, indent=4)
-        if result and verbose:
-            for line in filter(None, row["evidence"].get("output_lines") or [row["evidence"].get("output")]):
+        lines = row["evidence"].get("output_lines")
+        if lines and (verbose or row["status"] != StepStatus.SUCCESS):
+            output.text(f"Output during {row['name'].lower()}:", indent=4)
+            # A script that fails to start a node often prints the engine's log.
+            for line in (*lines[:-1], add_warnings(lines[-1], full_text=" ".join(lines))):
                 output.text(line, indent=6, style="dim")
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from shardlift.errors import DriverError
 from shardlift.execution.context import BOOT_POLL_INTERVAL_S, StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work.recovery_note import build_recovery_note
 from shardlift.execution.nodes.missing_plugins import find_missing_plugins
@@ -17,7 +18,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
 from shardlift.model.task import INCONCLUSIVE_REHEARSAL
-from shardlift.processes.subprocesses import format_output_suffix
+from shardlift.processes.subprocesses import OUTPUT_QUOTE
 from shardlift.timing.deadlines import POLL_IDLE_FACTOR
 
 _PROCESS_POLL_INTERVAL_S = 2.0  # each check takes CPU time from the booting engine
@@ -239,20 +240,29 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
     script = load_script(ctx.policy.script)
     await ctx.report({"waiting_for": f"your script {ctx.policy.script} to finish on the host"})
     ctx.check_lease()
-    result = await ctx.driver.run_script(
-        ctx.node,
-        script,
-        task_id=ctx.task_id,
-        environment={"SHARDLIFT_CLUSTER": ctx.cluster.name, "SHARDLIFT_NODE": ctx.node.name},
-        timeout_s=ctx.settings.host_command_timeout_s,
-    )
+    try:
+        result = await ctx.driver.run_script(
+            ctx.node,
+            script,
+            task_id=ctx.task_id,
+            environment={"SHARDLIFT_CLUSTER": ctx.cluster.name, "SHARDLIFT_NODE": ctx.node.name},
+            timeout_s=ctx.settings.host_command_timeout_s,
+        )
+    except DriverError as error:
+        message, _, output = error.message.partition(OUTPUT_QUOTE)
+        if not output:
+            raise
+        await ctx.output.add([output])  # of a script that was terminated
+        raise DriverError(message, remedy=ctx.output.extend_remedy(error.remedy)) from None
+    await ctx.output.add(result.lines)
     if result.code != 0:
         end = "timed out" if result.code is None else f"exited with code {result.code}"
         raise StepFailedError(
-            f"your script {ctx.policy.script} {end} on the host of "
-            f"{quote_name(ctx.node.name)}{format_output_suffix(result.output)}",
+            f"your script {ctx.policy.script} {end} on the host of {quote_name(ctx.node.name)}",
             evidence=result.evidence,
-            remedy="fix the script or the host, then try again: Shardlift runs the script again",
+            remedy=ctx.output.extend_remedy(
+                "fix the script or the host, then try again: Shardlift runs the script again"
+            ),
         )
     return result.evidence
 

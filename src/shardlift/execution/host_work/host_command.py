@@ -20,7 +20,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model.observation import Members
 from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import is_bootstrap_impossible
-from shardlift.processes.subprocesses import format_output_suffix, run_program
+from shardlift.processes.subprocesses import run_program
 from shardlift.store.encryption import EncryptionError
 
 # Progress keys while the script runs: the state directory ID of the server that runs it, and its deadline. If that
@@ -115,7 +115,7 @@ async def _fetch_members(ctx: StepContext) -> Members | None:
 
 
 async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
-    """Run the host command for this node, and return its exit code, duration and output. Raises StepFailedError."""
+    """Run the host command for this node, and return its exit code and duration. Raises StepFailedError."""
     try:
         command = await ctx.read_host_command(ctx.policy)
     except EncryptionError as error:
@@ -157,14 +157,14 @@ async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
             f"Shardlift cannot run {command[0]}: {error.strerror or error}",
             remedy=advise("make it executable for the user that runs `shardlift serve`, then try again"),
         ) from None
+    await ctx.output.add(result.lines)
     evidence = {"action": action, **result.evidence}
     if result.code != 0:
         end = "timed out" if result.code is None else f"exited with code {result.code}"
         raise StepFailedError(
-            f"your script {command[0]} failed to {action} {quote_name(ctx.node.name)}: "
-            f"it {end}{format_output_suffix(result.output)}",
+            f"your script {command[0]} failed to {action} {quote_name(ctx.node.name)}: it {end}",
             evidence=evidence,
-            remedy="fix the cause, then try again: Shardlift runs the script again",
+            remedy=ctx.output.extend_remedy("fix the cause, then try again: Shardlift runs the script again"),
         )
     await ctx.report({"waiting_for": "the cluster to reflect your script's change", **stopping})
     return evidence

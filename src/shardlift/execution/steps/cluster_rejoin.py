@@ -326,7 +326,8 @@ async def restore_client_traffic(ctx: StepContext) -> str | None:
     try:
         return await ctx.load_balancer.restore_node(ctx.node)
     except HookError as error:
+        await ctx.output.add(error.output)
         raise StepFailedError(
             f"the node has rejoined, but the load balancer is not sending it traffic: {error.message}",
-            remedy=error.remedy,
+            remedy=ctx.output.extend_remedy(error.remedy),
         ) from None

@@ -44,10 +44,11 @@ async def drain_client_traffic(ctx: StepContext) -> StepResult:
     try:
         response, pools = await ctx.load_balancer.remove_node(ctx.node, downtime=ctx.policy.downtime)
     except HookError as error:
+        await ctx.output.add(error.output)
         raise StepFailedError(
             f"the load balancer is still sending traffic to the node, so it was not stopped: {error.message}",
             evidence={"hook": str(hook.kind)},
-            remedy=error.remedy,
+            remedy=ctx.output.extend_remedy(error.remedy),
         ) from None
     evidence: dict[str, object] = {"hook": str(hook.kind), "hook_said": response}
     if pools is not None:

@@ -22,8 +22,8 @@ from shardlift.model.values.numbers import parse_duration, parse_size
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CallerDep, ClusterDep, resolve_target_project
-from shardlift.server.native.arguments import reveal_hook_command
 from shardlift.server.native.operations import OperationDocument
+from shardlift.server.native.owner_secrets import reveal_hook_command
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, make_nested_field
 from shardlift.server.native.schemas.clusters import TrafficHookDocument
 from shardlift.service.service import Service

@@ -14,8 +14,8 @@ from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import LenientBool
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import ClusterDep
-from shardlift.server.native.arguments import reveal_host_command
 from shardlift.server.native.check_summaries import attach_summary, summarize_refusal
+from shardlift.server.native.owner_secrets import reveal_task_secrets
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import RequestBody
 from shardlift.server.native.schemas.checks import CheckAnswer
@@ -160,7 +160,7 @@ def _parse_restart_request(caller: ClusterCaller) -> RestartRequest:
 async def _start_task(caller: ClusterCaller, request: Move) -> TaskDocument:
     with summarize_refusal(caller, request):
         task = await caller.service.start_move(request, caller.scope)
-    return await reveal_host_command(caller.service, task, TaskDocument.from_task(task, caller.clock.now()))
+    return await reveal_task_secrets(caller.service, task, TaskDocument.from_task(task, caller.clock.now()))
 
 
 async def _run_checks(caller: ClusterCaller, request: Move) -> CheckAnswer:

@@ -9,7 +9,8 @@ from shardlift.errors import NotFoundError, RefusedError
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.names import is_valid_ref
-from shardlift.server.native.access import CheckClusterDep, Limit, Start, TaskDep
+from shardlift.server.native.access import CallerDep, CheckClusterDep, Limit, Start, TaskDep
+from shardlift.server.native.owner_secrets import reveal_outputs
 from shardlift.server.native.schemas.checks import PlanDocument
 from shardlift.server.native.schemas.requests import UpgradeBody
 from shardlift.server.native.schemas.tasks import TaskNodeDocument, TaskNodePage
@@ -46,17 +47,23 @@ async def task_plan(task: TaskDep) -> PlanDocument:
 
 @router.get("/tasks/{task_id}/nodes", summary="A task's nodes and their sub-steps")
 @authorize_as(Permission.READ)
-async def task_nodes(task: TaskDep, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
+async def task_nodes(caller: CallerDep, task: TaskDep, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
     """List a task's nodes in plan order, each with its 13 sub-steps, their evidence and their progress."""
     names = task.total[start - 1 : start - 1 + limit]
-    return TaskNodePage(total=len(task.total), nodes=TaskNodeDocument.build_for_nodes(task, names))
+    nodes = TaskNodeDocument.build_for_nodes(task, names)
+    await reveal_outputs(caller.service, task, [step for entry in nodes for step in entry.steps])
+    return TaskNodePage(total=len(task.total), nodes=nodes)
 
 
 @router.get("/tasks/{task_id}/nodes/{node}", summary="One node of a task")
 @authorize_as(Permission.READ)
-async def task_node(task: TaskDep, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
+async def task_node(
+    caller: CallerDep, task: TaskDep, node: Annotated[str, Path(description="Name of the node")]
+) -> TaskNodeDocument:
     """Return one node of a task, with its 13 sub-steps, their evidence and their progress."""
     if not is_valid_ref(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"
         raise NotFoundError("node not found in this task", remedy=remedy)
-    return TaskNodeDocument.build_for_nodes(task, [node])[0]
+    (document,) = TaskNodeDocument.build_for_nodes(task, [node])
+    await reveal_outputs(caller.service, task, document.steps)
+    return document

@@ -26,7 +26,7 @@ from shardlift.server.native.access import (
     UnfinishedTaskDep,
     get_task_ref,
 )
-from shardlift.server.native.arguments import reveal_hook_command, reveal_host_command
+from shardlift.server.native.owner_secrets import reveal_hook_command, reveal_task_secrets
 from shardlift.server.native.schemas.base import ImageDocument, ImagePage, ImageRef, UpgradeType
 from shardlift.server.native.schemas.clusters import ClusterDocument, ClusterPage
 from shardlift.server.native.schemas.requests import (
@@ -153,7 +153,7 @@ async def list_tasks(
     paths = await caller.service.upgrade_paths.list_for_cluster(caller.cluster)
     tasks = [ListedTask.from_task_and_paths(task, paths, caller.clock.now()) for task in page.items]
     for task, document in zip(page.items, tasks, strict=True):
-        await reveal_host_command(caller.service, task, document)
+        await reveal_task_secrets(caller.service, task, document)
         if document.status == TaskStatus.RUNNING and document.phase not in {Phase.APPROVAL, Phase.PAUSED}:
             document.interrupted = not await caller.service.runner_detector.has_runner(caller.cluster)
     return TaskPage(total=page.total, tasks=tasks)
@@ -203,7 +203,7 @@ async def show_task(
         document.interrupted = state.is_interrupted
         document.undone_by = None if state.undone_by is None else state.undone_by.id
         document.ref = await get_task_ref(caller, task, document.cluster_name)
-    return await reveal_host_command(caller.service, task, document)
+    return await reveal_task_secrets(caller.service, task, document)
 
 
 @router.post("/tasks/{task_id}/retry", summary="Retries a failed task")

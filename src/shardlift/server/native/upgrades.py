@@ -12,8 +12,8 @@ from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
-from shardlift.server.native.arguments import reveal_host_command
 from shardlift.server.native.check_summaries import attach_summary, summarize_refusal
+from shardlift.server.native.owner_secrets import reveal_task_secrets
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import Document, ImageRef, Text, make_nested_field
 from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
@@ -94,7 +94,7 @@ async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
     assert started.task is not None, "only a group or a path can start without a task"
     document = StartedTaskDocument.from_task(started.task, caller.clock.now())
     document.snapshot_warnings = list_snapshot_warnings(started.checks)
-    return await reveal_host_command(caller.service, started.task, document)
+    return await reveal_task_secrets(caller.service, started.task, document)
 
 
 @router.get("/upgrade", summary="Whether the upgrade to a target is needed")

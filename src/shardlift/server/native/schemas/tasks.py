@@ -108,7 +108,9 @@ class StepDocument(Document):
     end: Timestamp | None = Field(description="ISO 8601, UTC; null before it ends")
     desc: str = Field(description="What it does, or did")
     attempts: int = Field(description="Number of attempts")
-    evidence: dict[str, Any] = Field(description="Evidence: findings, the last lines of the engine's log")
+    evidence: dict[str, Any] = Field(
+        description="Evidence: findings, the last lines of the engine's log; for the owner, a program's `output`"
+    )
     progress: dict[str, Any] = Field(
         description="While it runs: what it waits for (waiting_for, kind), shards_left, bytes_left, "
         "recovery_limit_bytes_per_s, lease_wait_s"
