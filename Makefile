@@ -133,6 +133,7 @@ else
 	@$(MAKE) sim SEEDS=500 ARGS="--first 5004000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 7000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 8000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 9000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 20000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1020000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1024000"
@@ -229,7 +230,7 @@ check: $(STAMP) ## format, lint, ShellCheck, types, import layers, tracked files
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds, 6000000 for groups, 7000000 for ways back, 8000000 for restores; add 20000 for lifecycle policies)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds, 6000000 for groups, 7000000 for ways back, 8000000 for restores, 9000000 for repositories; add 20000 for lifecycle policies)
 	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench: ## run one benchmark (NAME=moves); docs/dev/benchmarks.md describes them

@@ -41,7 +41,7 @@ from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.snapshots import summarize_snapshot_coverage
+from shardlift.planning.snapshots import list_working_repositories, summarize_snapshot_coverage
 from shardlift.snapshots.repository import NoRepositoryError, resolve_repository
 from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.store.cluster_status import require_not_busy
@@ -304,6 +304,7 @@ class Admission:
                 balancing_max_s=self.settings.rejoin_timeout_s,
                 findings=_collapse_warnings(report.findings),
                 backup=_describe_backup(rule_input) if intent.kind is TaskKind.UPGRADING else None,
+                repositories=list_working_repositories(rule_input.observation),
                 removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
                 rule_options=replace(
                     RuleOptions(**extract_options(intent, RuleOptions)),

@@ -228,10 +228,10 @@ ROUTING = Call(
 )
 # Running machine learning jobs and transforms, and whether upgrade mode has paused them.
 _JOB_FIELDS = ("persistent_tasks.tasks.task", "ml.upgrade_mode", "transform.upgrade_mode")
-SLM_REPOSITORIES = "snapshot_lifecycle.policies.*.policy.repository"
+SLM_FIELDS = tuple(f"snapshot_lifecycle.policies.*.policy.{name}" for name in ("repository", "config.indices"))
 _METADATA_FIELDS = (
     *_JOB_FIELDS,
-    SLM_REPOSITORIES,
+    *SLM_FIELDS,
     "cluster_coordination",
     "node_shutdown",
     "indices.*.state",

@@ -16,7 +16,7 @@ from shardlift.engine.calls import Call, Requester
 from shardlift.engine.failures import format_engine_error
 from shardlift.engine.ism import RestIsm
 from shardlift.engine.outcomes import ChangeRefusedError
-from shardlift.engine.snapshots import SM_POLICIES
+from shardlift.engine.snapshot_policies import SM_POLICIES
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind

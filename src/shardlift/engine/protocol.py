@@ -32,9 +32,10 @@ from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.ism import IsmResumption, IsmState
 from shardlift.model.lifecycle import PolicyStatus
-from shardlift.model.observation import Members
+from shardlift.model.observation import Disk, Members
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.model.repository_storage import RepositoryRoots
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.system_indices import IndexDocument
@@ -611,8 +612,20 @@ class Engine(Protocol):
     async def list_running_snapshots(self) -> tuple[RunningSnapshot, ...]:
         """Return the progress of the snapshots that are running in any repository."""
 
-    async def list_policy_repositories(self) -> frozenset[str]:
-        """Return the repositories that the cluster's SLM or SM policies are known to write to."""
+    async def list_policy_repositories(self) -> Mapping[str, bool]:
+        """Return the repositories that SLM or SM policies write to, each with whether a policy saves all indices."""
+
+    async def fetch_repository_roots(self) -> Mapping[str, RepositoryRoots]:
+        """Return the directories that may hold each responding node's repositories, by node name."""
+
+    async def fetch_data_disks(self) -> Mapping[str, tuple[Disk, ...]]:
+        """Return the disk of each data path, by node name. The master is not involved."""
+
+    async def require_readable_snapshot(self, repository: str, name: str) -> None:
+        """Raise EngineError, with the engine's reason, if the details of a listed snapshot cannot be read."""
+
+    async def clean_up_repository(self, repository: str) -> None:
+        """Delete the files that no snapshot refers to. That includes those that another cluster is writing now."""
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         """List the indices mounted as searchable snapshots."""

@@ -25,7 +25,8 @@ from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import count_long_lived_searches, fetch_readiness, parse_templates
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
-from shardlift.engine.snapshots import RestSnapshots, parse_slm_repositories
+from shardlift.engine.snapshot_policies import parse_slm_repositories
+from shardlift.engine.snapshots import RestSnapshots
 from shardlift.engine.system_indices import SECURITY_HEALTH, RestSystemIndices
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError

@@ -37,14 +37,14 @@ _ELASTICSEARCH: _Role = {
 
 _GET_ALIASES = "indices:admin/aliases/get"
 # Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and snapshots. Shardlift saves alias
-# definitions and ISM policies with a snapshot, and cancels a running one by deleting it. Lifecycle policies are read to
-# report those that have failed.
+# definitions and ISM policies with a snapshot, cancels a running one by deleting it, and cleans up after it. Lifecycle
+# policies are read to report those that have failed.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
         "cluster:admin/reroute",
         "cluster:admin/voting_config/*",
-        "cluster:admin/repository/verify",
+        *(f"cluster:admin/repository/{action}" for action in ("verify", "_cleanup")),
         *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
         *(f"cluster:admin/opendistro/ism/{action}" for action in ("policy/search", "managedindex/explain")),
     ],
@@ -87,6 +87,7 @@ _RESTORE: Mapping[EngineKind, _Role] = {
     EngineKind.OPENSEARCH: {
         "cluster_permissions": [
             *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
+            "cluster:admin/repository/_cleanup",
             *(f"cluster:admin/{kind}/put" for kind in ("script", "ingest/pipeline", "search/pipeline")),
             "cluster:admin/component_template/put",
             "cluster:admin/opendistro/ism/*",

@@ -46,6 +46,8 @@ class SnapshotReader(Protocol):
         self, repository: str, names: Collection[str], *, indices: bool = True
     ) -> dict[str, ObservedSnapshot]: ...
 
+    async def require_readable_snapshot(self, repository: str, name: str) -> None: ...
+
 
 class SnapshotSearch:
     """The snapshots that have been read so far.
@@ -103,6 +105,14 @@ class SnapshotSearch:
             else:
                 return
 
+    async def explain_unreadable(self) -> None:
+        """Record the engine's reason for one unreadable snapshot of each repository, as that repository's error."""
+        for repository, name in {snapshot.repository: snapshot.name for snapshot in self.unreadable}.items():
+            try:
+                await self._engine.require_readable_snapshot(repository, name)
+            except EngineError as error:
+                self.record_error(repository, error)
+
     async def _confirm(self, selected: Sequence[ObservedSnapshot]) -> None:
         """Read the snapshots' files again, because the caches and the master remember those whose files are gone."""
         repository = selected[0].repository
@@ -114,7 +124,7 @@ class SnapshotSearch:
             self._record([replace(snapshot, ended_at=None) for snapshot in doubtful])
 
     def mark_repositories(
-        self, repositories: Iterable[ObservedRepository], marks: SnapshotMarks, with_policy: Collection[str]
+        self, repositories: Iterable[ObservedRepository], marks: SnapshotMarks, with_policy: Mapping[str, bool]
     ) -> list[ObservedRepository]:
         """Return the repositories with what the search has found out about them."""
         return [
@@ -123,6 +133,7 @@ class SnapshotSearch:
                 problem=self.problems.get(entry.name, ""),
                 is_broken=entry.name in self.errors and entry.name not in self._listed,
                 has_policy=entry.name in with_policy,
+                is_for_some_indices=not with_policy.get(entry.name, True),
             )
             for entry in repositories
         ]

@@ -21,8 +21,9 @@ from urllib.parse import quote
 
 from shardlift.cache import Cache
 from shardlift.engine import parsers
+from shardlift.engine.calls import MOUNTS as FILE_SYSTEMS
 from shardlift.engine.calls import (
-    SLM_REPOSITORIES,
+    NODE_LOCATIONS,
     Call,
     Effect,
     build_recoveries_call,
@@ -35,6 +36,15 @@ from shardlift.engine.graveyard import GRAVEYARD, parse_deletion_times
 from shardlift.engine.mounts import search_mount_sources
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import ProbeError
+from shardlift.engine.repository_storage import build_clean_up_call, parse_data_disks, parse_repository_roots
+from shardlift.engine.snapshot_policies import (
+    SLM_POLICIES,
+    SM_POLICIES,
+    PolicyRepositories,
+    mark_remote_stores,
+    parse_slm_repositories,
+    parse_sm_repositories,
+)
 from shardlift.engine.snapshot_search import REPOSITORY_TIMEOUT_S, SnapshotSearch
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
@@ -49,8 +59,10 @@ from shardlift.model.backups import (
     find_mounted_indices,
     find_observed_mounts,
 )
+from shardlift.model.observation import Disk
 from shardlift.model.rebuilt_names import is_rebuilt_name
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
+from shardlift.model.repository_storage import RepositoryRoots
 from shardlift.model.snapshot import Restore, RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.verification import describe_unshared_storage
@@ -93,11 +105,6 @@ REPOSITORIES = Call(
     "GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, accepts_master_timeout=True
 )
 DEFINITIONS = Call("GET", "/_snapshot/_all", accepts_master_timeout=True)
-SLM_POLICIES = Call(
-    "GET", "/_cluster/state/metadata", {"filter_path": f"metadata.{SLM_REPOSITORIES}"}, accepts_master_timeout=True
-)
-# The engine responds with 400 without the plugin, and with 404 before the plugin has created its index.
-SM_POLICIES = Call("GET", "/_plugins/_sm/policies", {"size": "1000"}, accepted_statuses=frozenset({400, 404}))
 PROGRESS = Call(
     "GET",
     "/_snapshot/_status",
@@ -188,14 +195,14 @@ class RestSnapshots(ABC):
     async def list_repositories(self) -> tuple[ObservedRepository, ...]:
         return await self._fetch(REPOSITORIES, parse_repositories)
 
-    async def list_policy_repositories(self) -> frozenset[str]:
+    async def list_policy_repositories(self) -> PolicyRepositories:
         if await self._find_oldest_elasticsearch() is not None:
             return await self._fetch(SLM_POLICIES, parse_slm_repositories)
         return await self._fetch_sm_repositories()
 
-    async def _fetch_sm_repositories(self) -> frozenset[str]:
-        """Return an empty set if the policies are unreadable, so that an operator must choose the repository."""
-        return await self._fetch_optional(self._fetch(SM_POLICIES, parse_sm_repositories)) or frozenset()
+    async def _fetch_sm_repositories(self) -> PolicyRepositories:
+        """Return none if the policies are unreadable, so that an operator must choose the repository."""
+        return await self._fetch_optional(self._fetch(SM_POLICIES, parse_sm_repositories)) or {}
 
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None
@@ -297,8 +304,21 @@ class RestSnapshots(ABC):
     async def delete_snapshot(self, repository: str, name: str) -> None:
         await self._transport.request(build_delete_snapshot_call(repository, name))
 
+    async def clean_up_repository(self, repository: str) -> None:
+        await self._transport.request(build_clean_up_call(_format_repository_path(repository)))
+
+    async def fetch_repository_roots(self) -> Mapping[str, RepositoryRoots]:
+        return await self._fetch(NODE_LOCATIONS, parse_repository_roots)
+
+    async def fetch_data_disks(self) -> Mapping[str, tuple[Disk, ...]]:
+        return await self._fetch(FILE_SYSTEMS, parse_data_disks)
+
+    async def require_readable_snapshot(self, repository: str, name: str) -> None:
+        # Without ignore_unavailable, the engine reports why a snapshot is unreadable.
+        await self._query_repository(build_snapshot_details_call(repository, [name], require_all=True), len)
+
     async def _add_backups(
-        self, observation: Observation, marks: SnapshotMarks, with_policy: frozenset[str]
+        self, observation: Observation, marks: SnapshotMarks, with_policy: PolicyRepositories
     ) -> Observation:
         """Add each index's backup to the observation. `with_policy` has the repositories of the SLM policies."""
         self._lists_index_names |= any(
@@ -319,13 +339,13 @@ class RestSnapshots(ABC):
                     return observation
                 observation = replace(observation, deletions=deletions)
             if any(plugin.name == _SM_PLUGIN for node in observation.nodes for plugin in node.plugins):
-                with_policy |= await self._fetch_sm_repositories()
+                with_policy = with_policy | await self._fetch_sm_repositories()
         search = SnapshotSearch(self, timeout_s=self.repository_s)
         sources, _ = await asyncio.gather(
             search_mount_sources(self, find_observed_mounts(observation), self.repository_s),
             self._search_backups(search, searched, observation, marks),
         )
-        marked = search.mark_repositories(repositories, marks, with_policy)
+        marked = search.mark_repositories(mark_remote_stores(repositories, observation.nodes), marks, with_policy)
         observation, _ = await asyncio.to_thread(add_backups, observation, marked, search.snapshots, marks)
         return exclude_lost_mounts(observation, sources.not_found)
 
@@ -337,11 +357,7 @@ class RestSnapshots(ABC):
 
         await search.list_snapshots(repositories, all_details=bool(marks.abandoned))
         await search.read_until_decided(decide)
-        for repository, name in {snapshot.repository: snapshot.name for snapshot in search.unreadable}.items():
-            try:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
-                await self._query_repository(build_snapshot_details_call(repository, [name], require_all=True), len)
-            except EngineError as error:
-                search.record_error(repository, error)
+        await search.explain_unreadable()
         self.denied_requests += (
             error.message for error in search.errors.values() if error.status == HTTPStatus.FORBIDDEN
         )
@@ -564,20 +580,6 @@ def parse_repository_definitions(body: Json) -> dict[str, dict[str, object]]:
         name: {keys[key]: definition[key] for key in keys if key in definition}
         for name, definition in sorted(body.items())
     }
-
-
-def parse_slm_repositories(state: Json) -> frozenset[str]:
-    """Return the repositories of the SLM policies in a cluster state."""
-    policies = state.get("metadata", {}).get("snapshot_lifecycle", {}).get("policies", {})
-    return frozenset(entry["policy"]["repository"] for entry in policies.values())
-
-
-def parse_sm_repositories(body: Json) -> frozenset[str]:
-    """Return the repositories of the enabled SM policies. A policy without `creation` only deletes."""
-    policies = (entry["sm_policy"] for entry in body.get("policies", ()))
-    return frozenset(
-        policy["snapshot_config"]["repository"] for policy in policies if policy["enabled"] and policy.get("creation")
-    )
 
 
 def parse_running_snapshots(body: Json) -> tuple[RunningSnapshot, ...]:

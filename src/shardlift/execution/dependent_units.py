@@ -15,6 +15,8 @@ from shardlift.hosts.protocol import Driver, Hosts
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster, Node
+from shardlift.model.breakage import Breakage, BreakageKind
+from shardlift.store.breakages import update_breakages
 from shardlift.store.journal import Journal, SettingChange
 
 UNITS = "units"
@@ -100,7 +102,12 @@ class DependentUnits:
                 failed = await self.hosts.start_dependent_units(node, units.names)
             except DriverError as error:
                 return f"Shardlift has not started {_format_units(units.names, node.name)} yet: {error.message}"
-            note = f"{_format_units(failed, node.name)} failed to start again" if failed else ""
+            note = _describe_failure(failed, node) if failed else ""
+            if found := [
+                Breakage(BreakageKind.UNIT, name, change.task_id, _describe_failure([name], node), node.name)
+                for name in failed
+            ]:
+                await update_breakages(self.journal.database, self.cluster.id, found=found)
         await self.journal.mark_change_restored(change.id, note)
         return ""
 
@@ -112,6 +119,10 @@ def describe_waiting_units(change: SettingChange) -> str:
     units = StoppedUnits.from_change(change)
     when = "all nodes have" if units.needs_all_nodes else "the node has"
     return f"Shardlift starts {_format_units(units.names, change.ours)} again when {when} rejoined"
+
+
+def _describe_failure(names: Iterable[str], node: Node) -> str:
+    return f"{_format_units(names, node.name)} failed to start again"
 
 
 def _format_units(names: Iterable[str], host: str) -> str:

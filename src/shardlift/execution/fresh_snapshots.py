@@ -3,15 +3,17 @@
 Invariant: no such step happens without a fresh snapshot, unless an operator has waived it.
 """
 
+import asyncio
 import math
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
-from http import HTTPStatus
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError, deserialize_error
+from shardlift.errors import EngineError, ShardliftError, deserialize_error
+from shardlift.execution.freshness import FreshnessCheck
 from shardlift.execution.requested_snapshots import RequestedSnapshots
 from shardlift.execution.running_snapshots import (
     SnapshotFailedError,
@@ -19,11 +21,12 @@ from shardlift.execution.running_snapshots import (
     describe_other_snapshots,
     make_snapshot_wait,
 )
+from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
-from shardlift.model import SnapshotState, Wait
+from shardlift.model import Wait
 from shardlift.model.host_report import RehearsalResult
 from shardlift.model.snapshot import RunningSnapshot
-from shardlift.model.snapshot_request import Occasion, RequestState, SnapshotRequest, find_expiry, is_fresh
+from shardlift.model.snapshot_request import Occasion, RequestState, SnapshotRequest
 from shardlift.model.stages import SNAPSHOT_STAGE, Stage
 from shardlift.timing.clock import Clock
 
@@ -39,7 +42,10 @@ type WaitReporter = Callable[[Wait], Awaitable[None]]
 
 @dataclass(frozen=True)
 class FreshSnapshots:
-    """Takes the snapshots of the task or job `owner_id`. `repository` is their default."""
+    """Takes the snapshots of the task or job `owner_id`. `repository` is their default.
+
+    `replaced`: the indices that a rebuild is about to delete.
+    """
 
     requested: RequestedSnapshots
     engine: Engine
@@ -48,41 +54,48 @@ class FreshSnapshots:
     owner_id: str
     description: str
     repository: str = ""
+    replaced: frozenset[str] = frozenset()
+    _missing: dict[str, list[str]] = field(default_factory=dict)
 
     async def list_requests(self) -> list[SnapshotRequest]:
         return await self.requested.requests.list_all(self.owner_id)
 
     async def find_fresh(self, candidates: Sequence[SnapshotRequest]) -> SnapshotRequest | None:
-        """Return the last of these complete snapshots if it is fresh, and the repository confirms that it exists."""
-        if not is_fresh(find_expiry(candidates), self.clock.now()):
-            return None
-        latest = candidates[-1]
-        try:
-            found = await self.engine.fetch_snapshots(latest.repository, [latest.name], indices=False)
-        except EngineError as error:
-            if error.status in {None, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}:
-                raise  # a busy cluster says nothing about the snapshot
-            return None
-        exists = any(
-            entry.state is SnapshotState.SUCCESS and latest.uuid in {"", entry.uuid} for entry in found.values()
-        )
-        return latest if exists else None
+        return await FreshnessCheck(self.engine, self.clock, self.replaced, self._missing).find_fresh(candidates)
 
     async def take(self, occasion: Occasion, report: WaitReporter, limit_s: float = math.inf) -> SnapshotRequest:
         """Take a snapshot once no other is running, and return its request when it is complete.
 
         If an earlier process or an operator has requested one, this continues with that. Raises SnapshotFailedError.
         """
+        self._require_progress()
         try:
             request = await self._wait_until_closed(occasion, report, limit_s)
         except SnapshotFailedError:
             await self.requested.finish(self.owner_id)
             raise
+        except EngineError:
+            raise  # the owner soon tries again, or ends and cancels the snapshot
+        except ShardliftError, asyncio.CancelledError:  # a pause, an abort or the end of the process
+            with suppress(ShardliftError):
+                await self.requested.cancel_unwatched(self.owner_id)
+            raise
         if request.is_complete:
             return request
         if request.occasion is Occasion.OPERATOR:
             return await self.take(occasion, report, limit_s)
+        await self.requested.finish(self.owner_id)
         raise _make_error(request)
+
+    def _require_progress(self) -> None:
+        """Raise SnapshotFailedError if the last two snapshots lack the same index, as a third would."""
+        tested = list(self._missing.items())[-2:]
+        if tested[1:] and (lacking := sorted(set(tested[0][1]).intersection(tested[1][1]))):
+            self._missing.clear()
+            raise SnapshotFailedError(
+                f"the snapshot {tested[1][0]} lacks {format_names([*map(quote_name, lacking)])}",
+                remedy="check whether the account may take snapshots of these indices",
+            )
 
     async def _wait_until_closed(self, occasion: Occasion, report: WaitReporter, limit_s: float) -> SnapshotRequest:
         requests = self.requested.requests
@@ -90,7 +103,7 @@ class FreshSnapshots:
         watch = SnapshotWatch(self.engine, self.clock, self.settings, limit_s)
         pause_s, retry_at_s, free_since_s = _PAUSE_FIRST_S, -math.inf, self.clock.elapsed_s()
         while True:  # the watch ends a wait without progress
-            is_current = await watch.poll()
+            is_current, watch_s = await watch.poll(), math.inf
             now_s = self.clock.elapsed_s()
             if is_current and request is None and not watch.running:
                 request = await self._add_request(occasion)
@@ -99,6 +112,9 @@ class FreshSnapshots:
                 await self.requested.advance(self.owner_id)
                 request = await requests.reload(request)
                 retry_at_s = now_s + _RETRY_DELAY_S if request.error else retry_at_s
+            if request is not None and request.state is RequestState.STARTED:
+                watch_s = await self.requested.watch_disks(request, watch.running)
+                request = await requests.reload(request) if watch_s < math.inf else request
             if request is not None and request.state is RequestState.CLOSED:
                 return request
             if watch.running or request is None or request.error is None:
@@ -106,7 +122,7 @@ class FreshSnapshots:
             elif now_s - free_since_s >= self.settings.safety_timeout_s:
                 raise _make_error(request)
             await report(_describe_wait(request, watch.running))
-            await self.clock.sleep(pause_s)
+            await self.clock.sleep(min(pause_s, watch_s))
             pause_s = min(1.5 * pause_s, _PAUSE_LAST_S)
             request = request and await requests.reload(request)  # a listing closes it, too
 

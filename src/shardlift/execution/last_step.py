@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 
 from shardlift.model import WORK_DONE_AT, StepRow, StepStatus, SubStep, Task, Wait, WaitKind
+from shardlift.model.breakage import BROKEN
 from shardlift.model.lifecycle import POLICY_ERRORS, PolicyError
 from shardlift.store.journal import Journal
 
@@ -41,6 +42,7 @@ class LastStep:
     done_at: str = ""
     waiting_for: str = ""
     policy_errors: tuple[PolicyError, ...] = ()
+    broken: tuple[str, ...] = ()
 
     @classmethod
     def from_task(cls, journal: Journal, task: Task) -> LastStep:
@@ -54,7 +56,8 @@ class LastStep:
     def result(self) -> tuple[str, Mapping[str, object]] | None:
         """The node and the evidence to record when the sub-step ends, or None if it is not open."""
         errors = {POLICY_ERRORS: [asdict(error) for error in self.policy_errors]} if self.policy_errors else {}
-        return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at, **errors})
+        broken = {BROKEN: list(self.broken)} if self.broken else {}
+        return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at, **errors, **broken})
 
     async def mark_work_done(self, node: str, at: datetime) -> None:
         """Record that the last sub-step's work is done, but leave its status as RUNNING."""

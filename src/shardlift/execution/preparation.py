@@ -14,6 +14,7 @@ from typing import Any
 from shardlift.errors import DriverError
 from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
 from shardlift.execution.index_files import add_missing_files
+from shardlift.execution.repository_storage import add_repository_storage
 from shardlift.execution.supervision import run_supervised
 from shardlift.hosts.activity import Activities, RequestProgress, record_stage
 from shardlift.hosts.concurrency import map_concurrently
@@ -129,7 +130,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         downtime=task.policy.downtime,
     )
     rule_input = await add_missing_files(hosts, await add_discovery_configs(hosts, rule_input), task.policy)
-    findings = check_hosts(rule_input)
+    findings = check_hosts(await add_repository_storage(context.engine, hosts, rule_input))
     blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
     warnings = task.plan.findings if blocking else tuple(dict.fromkeys((*task.plan.findings, *findings)))
     await context.journal.record_preparation(task.id, replace(task.plan, stages=(*progress.stages,), findings=warnings))

@@ -1,7 +1,10 @@
 """The interface through which a task or a rebuild takes its own snapshots, and those that operators request."""
 
+from collections.abc import Sequence
 from typing import Protocol
 
+from shardlift.model.snapshot import RunningSnapshot
+from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.store.snapshot_requests import SnapshotRequests
 
 
@@ -26,8 +29,14 @@ class RequestedSnapshots(Protocol):
         Raises EngineError if the cluster does not respond to the start of one that no operator has requested.
         """
 
+    async def watch_disks(self, request: SnapshotRequest, running: Sequence[RunningSnapshot]) -> float:
+        """Cancel a started snapshot if it is about to fill a disk. Return the seconds until the next call is due."""
+
+    async def cancel_unwatched(self, owner_id: str) -> None:
+        """Cancel the snapshots that could fill a data disk, because their owner stops watching."""
+
     async def finish(self, owner_id: str, *, cancel: bool = False) -> None:
-        """Close the requests without waiting, and delete the unfinished snapshots.
+        """Close the requests without waiting, and delete the unfinished and the failed snapshots.
 
         One that an operator has requested is deleted only with `cancel`, and otherwise stays marked.
         """

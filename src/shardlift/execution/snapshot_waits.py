@@ -51,9 +51,10 @@ async def wait_for_running_snapshots(ctx: StepContext, *, is_urgent: bool = Fals
 async def refresh_snapshot(ctx: StepContext) -> bool:
     """Take a new snapshot if the next step may bring the first shard to the new version. Return whether it did.
 
-    A canary receives no shards until its approval, which has its own check. A repair does not wait.
+    A canary receives no shards until its approval, which has its own check. A repair does not wait, unless
+    healthy nodes stop with it.
     """
-    if not ctx.snapshots.is_needed or ctx.plan.repair:
+    if not ctx.snapshots.is_needed or (ctx.plan.repair and not ctx.policy.downtime):
         return False
     if ctx.plan.canary and ctx.plan.spare is None and not (await ctx.control()).approved:
         return False

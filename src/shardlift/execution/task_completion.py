@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from shardlift.errors import DriverError, EngineError, UnresponsiveMemberError
+from shardlift.execution.breakages import BreakageCheck
 from shardlift.execution.cluster_settings import (
     apply_final_zone_settings,
     describe_empty_forced_zones,
@@ -27,9 +28,11 @@ from shardlift.execution.undo_log import VOTING
 from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.formatting import format_names
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
+from shardlift.model.breakage import BreakageKind, WorkingRepository
 from shardlift.model.task import describe_failure
 from shardlift.planning.advice.policies import iter_policy_remedies
 from shardlift.planning.roles import is_master_eligible
+from shardlift.store.breakages import load_breakages, update_breakages
 from shardlift.store.rollback_journal import RollbackJournal
 
 
@@ -63,8 +66,8 @@ class TaskFinisher:
         )
         await self._run.record_recoveries()
         notes += await self._procedure.finish()
-        if failure := await self._run.snapshots.verify_repository():
-            notes += (f"{failure}; correct its settings for this version, because new snapshots can fail",)
+        notes += await self._record_broken_repositories()
+        await self._record_stopped_units()
         notes += await self._report_policy_errors()
         await self._run.upgrade_periods.record_task_end(succeeded=True)
         await context.journal.end_task(
@@ -162,6 +165,27 @@ class TaskFinisher:
         if suspended.wait.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
             await journal.mark_active(task_id)  # the windows were changed in the meantime
         return TaskStatus.RUNNING
+
+    async def _record_broken_repositories(self) -> tuple[str, ...]:
+        """Test the repositories that worked before the task, or that it has written to. Return a note for each."""
+        context = self._context
+        before = {known.name: known for known in self._task.plan.repositories}
+        for own in await self._run.snapshots.list_complete():
+            before[own.repository] = WorkingRepository(own.repository, own.name, is_verified=True)
+        check = BreakageCheck(context.cluster, context.engine, context.hosts)
+        if found := await check.find_broken_repositories(self._task.id, before.values()):
+            await update_breakages(context.journal.database, context.cluster.id, found=found)
+        self.last_step.broken += tuple(breakage.problem for breakage in found)
+        return self.last_step.broken
+
+    async def _record_stopped_units(self) -> None:
+        """Add the units that are still stopped. An operator may have started one since its failure."""
+        context = self._context
+        stored = await load_breakages(context.journal.database, context.cluster.id)
+        units = [entry for entry in stored if entry.kind is BreakageKind.UNIT and entry.task_id == self._task.id]
+        repaired = await BreakageCheck(context.cluster, context.engine, context.hosts).list_repaired(units)
+        self.last_step.broken += tuple(unit.problem for unit in units if unit not in repaired)
+        self.last_step.broken += await context.dependent_units.describe_waiting()
 
     async def _report_policy_errors(self) -> tuple[str, ...]:
         errors = await fetch_new_policy_errors(self._context.engine, self._context.image.engine, self._task.plan)

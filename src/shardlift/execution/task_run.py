@@ -58,7 +58,7 @@ class TaskRun:
         fresh = FreshSnapshots(
             context.snapshots, context.engine, context.clock, context.settings, task.id, description, repository
         )
-        self.snapshots = TaskSnapshots(fresh, context.journal, task)
+        self.snapshots = TaskSnapshots(fresh, context.journal, context.cluster, task)
         self.upgrade_periods = UpgradePeriodRecorder(context, task, self.undo_log, self.snapshots)
         self.rows = index_step_rows(task)
         self.resume_state = ResumeState(

@@ -8,10 +8,11 @@ from shardlift.execution.fresh_snapshots import FreshSnapshots, WaitReporter, de
 from shardlift.execution.running_snapshots import SnapshotFailedError
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import Task
+from shardlift.model import Cluster, Health, Task
 from shardlift.model.host_report import RehearsalResult
 from shardlift.model.snapshot_request import Occasion, SnapshotRequest, find_expiry
 from shardlift.model.stages import SNAPSHOT_STAGE, Stage
+from shardlift.planning.roles import is_master_eligible
 from shardlift.store.journal import Journal
 
 _START_SNAPSHOTS_MAX = 2  # a third would not fit into the maintenance window either
@@ -25,11 +26,13 @@ class TaskSnapshots:
     or if it is too late for one.
     """
 
-    def __init__(self, fresh: FreshSnapshots, journal: Journal, task: Task) -> None:
+    def __init__(self, fresh: FreshSnapshots, journal: Journal, cluster: Cluster, task: Task) -> None:
+        self._cluster = cluster
         self._fresh = fresh
         self.journal = journal
         self._task = task
         self._lock = asyncio.Lock()  # the nodes of a batch stop in parallel
+        self._is_left_for_later = False
         self.requested = fresh.requested
         self.is_needed = task.plan.snapshot is not None and _ACCEPTED not in task.snapshot_stages
 
@@ -57,15 +60,20 @@ class TaskSnapshots:
         complete = await self.list_complete()
         if found := await self._fresh.find_fresh(complete):
             await self._record_stage(found)  # a crash may have followed its end
-        elif len(complete) < _START_SNAPSHOTS_MAX:
-            await self.take(Occasion.START, report)
+        elif len(complete) < _START_SNAPSHOTS_MAX and not self._is_left_for_later:
+            await (self._take_before_repair(report) if self._is_repair_exempt else self.take(Occasion.START, report))
 
     async def refresh(self, report: WaitReporter) -> bool:
-        """Take snapshots until one is fresh, unless the old version could not restore them. Return whether it did."""
+        """Take snapshots until one is fresh, unless the old version could not restore them. Return whether it did.
+
+        If a repair has gone first without one, the next healthy node gets one even then, for the new version.
+        """
         has_waited = False
         async with self._lock:
             while self.is_needed and not await self.is_fresh():  # ends after the second, see `find_expiry`
                 if await self.requested.find_obstacle():
+                    if has_waited := not await self.list_complete():
+                        await self.take(Occasion.START, report)
                     self.is_needed = False
                     break
                 await self.take(Occasion.REFRESH, report)
@@ -73,11 +81,11 @@ class TaskSnapshots:
         return has_waited
 
     async def take(self, occasion: Occasion, report: WaitReporter) -> None:
-        """Take one snapshot. Raises SnapshotFailedError if it fails and is required. A repair waits a limited time."""
+        """Take one snapshot. Raises SnapshotFailedError if it fails and is required."""
         plan = self._task.plan
         assert plan.snapshot is not None, "the task takes snapshots"
-        is_repair = occasion is Occasion.START and any(node.repair for node in plan.nodes)
-        limit_s = self._fresh.settings.safety_timeout_s if is_repair else math.inf
+        is_urgent = not plan.snapshot.is_required and any(node.repair for node in plan.nodes)
+        limit_s = self._fresh.settings.safety_timeout_s if is_urgent else math.inf
         try:
             await self._record_stage(await self._fresh.take(occasion, report, limit_s))
         except SnapshotFailedError as error:
@@ -86,6 +94,28 @@ class TaskSnapshots:
             self.is_needed = False
             stage = Stage(SNAPSHOT_STAGE, f"the upgrade continues without it: {error.message}", RehearsalResult.FAILED)
             await self.journal.add_snapshot_stage(self._task.id, stage)
+
+    @property
+    def _is_repair_exempt(self) -> bool:
+        """Whether the task starts with a repair that may go ahead without the snapshot that the other nodes need."""
+        plan = self._task.plan
+        is_required = plan.snapshot is not None and plan.snapshot.is_required
+        return is_required and not (plan.downtime or plan.rule_options.snapshot) and plan.nodes[0].repair
+
+    async def _take_before_repair(self, report: WaitReporter) -> None:
+        """Try now, because a repaired node can receive shards. Limit the wait only if the cluster needs that node."""
+        engine, cluster = self._fresh.engine, self._cluster
+        has_vote = any(
+            is_master_eligible(cluster.get_node(plan.name), None) for plan in self._task.plan.nodes if plan.repair
+        )
+        is_urgent = has_vote or (await engine.fetch_health()).status is not Health.GREEN
+        limit_s = self._fresh.settings.safety_timeout_s if is_urgent else math.inf
+        try:
+            await self._record_stage(await self._fresh.take(Occasion.START, report, limit_s))
+        except SnapshotFailedError as error:
+            self._is_left_for_later = True
+            text = f"the repair goes first, and the next healthy node needs a new one: {error.message}"
+            await self.journal.add_snapshot_stage(self._task.id, Stage(SNAPSHOT_STAGE, text, RehearsalResult.FAILED))
 
     async def accept_older(self) -> None:
         """Take no further snapshot, because an operator has approved the canary although none was possible."""

@@ -31,6 +31,7 @@ from shardlift.model.comparison import Reply, Request, SandboxCapacity
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.observation import ServiceLocation
+from shardlift.model.repository_storage import Place
 from shardlift.model.system_indices import StartupSettings
 from shardlift.processes.subprocesses import ProgramResult
 
@@ -181,6 +182,7 @@ class Hosts(ABC):
 
     `inspects`: whether the hosts can be inspected. An inspection leaves files on them until `Hosts.clean_up` is called,
     so concurrent requests would interfere with each other.
+    `has_disks`: whether `inspect_directories` can describe the nodes' disks.
     `by_hand`: whether an operator may make the changes on the hosts instead of Shardlift.
     `prepares_at_once`: whether `prepare_image` completes immediately.
     """
@@ -188,6 +190,10 @@ class Hosts(ABC):
     inspects = False
     by_hand = True
     prepares_at_once = False
+
+    @property
+    def has_disks(self) -> bool:
+        return self.inspects or isinstance(self, Provisioner)
 
     @abstractmethod
     async def find_process(self, node: Node) -> EngineProcess | None:
@@ -269,6 +275,10 @@ class Hosts(ABC):
         A path is absolute, or relative to the configuration directory.
         """
         return None
+
+    async def inspect_directories(self, node: Node, paths: Sequence[str]) -> Mapping[str, Place]:
+        """Describe directories as the node sees them, by their absolute paths. Unknown ones are omitted. Read-only."""
+        return {}
 
     async def find_service(self, node: Node) -> ServiceLocation | None:
         """Return the node's systemd unit with its directories, or None if there is none that Shardlift knows."""

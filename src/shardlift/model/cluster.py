@@ -6,6 +6,7 @@ from datetime import datetime
 from enum import StrEnum
 
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.breakage import Breakage
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.rollback_data import RollbackData
@@ -104,6 +105,7 @@ class Cluster:
     `abandoned`: the histories discarded by rollbacks, oldest first.
     `verifications`: the recorded results for its snapshot repositories.
     `upgrade_periods`: when its tasks let it run two versions, oldest first.
+    `breakages`: what its tasks have left broken, until that is seen to work.
     """
 
     id: str
@@ -131,6 +133,7 @@ class Cluster:
     verifications: Verifications = field(default_factory=Verifications)
     upgrade_periods: UpgradePeriods = ()
     running_task: RunningTask | None = None
+    breakages: tuple[Breakage, ...] = ()
 
     def get_node(self, name: str) -> Node:
         """Return the node with the given name. Raises KeyError if there is none."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import chain
 
+from shardlift.model.breakage import WorkingRepository
 from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
 from shardlift.model.lifecycle import PolicyStatus
@@ -262,6 +263,7 @@ class Plan:
     `stages`: the stages before the task, such as the rehearsal.
     `backup`: the snapshots from before an upgrade. It is None without indices, and in stored plans that lack the field.
     `snapshot`: None unless the task takes snapshots. `rule_options` shows whether the operator has waived them.
+    `repositories`: the snapshot repositories that worked before the task.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
     `policies`: the status of the lifecycle policies before the task, or None if no index had one.
@@ -292,6 +294,7 @@ class Plan:
     removable_settings: tuple[str, ...] = ()
     rule_options: RuleOptions = field(default_factory=RuleOptions)
     policies: PolicyStatus | None = None
+    repositories: tuple[WorkingRepository, ...] = ()
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

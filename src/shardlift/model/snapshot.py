@@ -83,6 +83,11 @@ class ObservedSnapshot:
         """Whether its details have yet to be fetched. A snapshot whose details are unreadable counts as failed."""
         return self.started_at is None and self.state is not SnapshotState.FAILED
 
+    @property
+    def is_unreadable(self) -> bool:
+        """Whether the repository lists it, but the engine could not read its details."""
+        return self.started_at is None and self.state is SnapshotState.FAILED
+
     def can_restore_into(self, version: Version) -> bool:
         """Return whether this is a complete and trustworthy backup of the cluster, and not too new for `version`.
 
@@ -149,6 +154,8 @@ class ObservedRepository:
     `type`: the engine's name for its storage, such as `fs` or `s3`.
     `is_broken`: the engine has failed to list its snapshots. `problem` has the error.
     `has_policy`: one of the cluster's SLM or SM policies writes to it.
+    `is_for_some_indices`: each of those policies saves only a selection of the indices.
+    `is_remote_store`: OpenSearch keeps its live segments, translogs or cluster state in it.
     `location`: its storage location. It is read only if the cluster has verification results or rollbacks.
     """
 
@@ -163,6 +170,8 @@ class ObservedRepository:
     has_policy: bool = False
     writer: RepositoryWriter = RepositoryWriter.UNKNOWN
     location: str = ""
+    is_for_some_indices: bool = False
+    is_remote_store: bool = False
 
     @property
     def is_source_only(self) -> bool:
@@ -171,7 +180,11 @@ class ObservedRepository:
 
     @property
     def can_receive_backups(self) -> bool:
-        return not (self.read_only or self.is_source_only)
+        return not (self.read_only or self.is_source_only or self.is_remote_store)
+
+    @property
+    def has_passed_verification(self) -> bool:
+        return bool(self.verification and not (self.verification.failure or self.verification.skipped))
 
     @property
     def has_failed_verification(self) -> bool:
@@ -186,6 +199,7 @@ class Snapshot:
     `skipped`: the objects that could not be saved with it. Only set for a snapshot that was just started.
     `verification_error`: why the repository's latest verification failed or could not run.
     `archive`: the read-only repository that has held it since a rotation, if any.
+    `needs_watch`: it is running, and could fill a data disk. This process cancels it if it stops watching that disk.
     """
 
     id: str
@@ -195,6 +209,7 @@ class Snapshot:
     skipped: tuple[str, ...] = ()
     verification_error: str = ""
     archive: str = ""
+    needs_watch: bool = False
 
 
 @dataclass(frozen=True, slots=True)

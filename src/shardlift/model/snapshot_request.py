@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Any
 
 FRESH_AGE = timedelta(hours=1)
+ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
 
 
 class RequestState(StrEnum):
@@ -44,7 +45,8 @@ class SnapshotRequest:
 
     `repository`: where the snapshot goes. Until the request is sent, it is only a default, and may be empty.
     `skipped`: the objects that could not be saved with the snapshot.
-    `error`: the serialized error that has prevented the snapshot. In an open request, it only delays it.
+    `error`: the serialized error that has prevented the snapshot. It only delays one that has not started, and cancels
+    one that has.
     `duration_s`: how long it took, or None unless it has ended as a complete snapshot of all indices.
     `uuid`: set together with `duration_s`, if the oldest version in the cluster can restore the snapshot.
     """
@@ -77,13 +79,16 @@ class SnapshotRequest:
 def find_expiry(complete: Sequence[SnapshotRequest]) -> datetime | None:
     """Return when the last of these snapshots stops being fresh, or None if there is none. The oldest comes first.
 
-    Its age counts from its start. But if it has directly followed another one, and was still too old when it ended, a
-    third would be no better. Its age then counts from its end.
+    Its age counts from its start, and without its objects it is never fresh. But if it has directly followed another
+    one, and still lacks them or was too old when it ended, a third would be no better. A slow one then counts from its
+    end.
     """
     if not complete:
         return None
     *earlier, last = complete
     is_repetition = bool(earlier) and last.created_at - earlier[-1].ended_at < FRESH_AGE
+    if ALL_OBJECTS in last.skipped and not (is_repetition and ALL_OBJECTS in earlier[-1].skipped):
+        return last.created_at
     is_slow = last.ended_at - last.created_at >= FRESH_AGE
     return (last.ended_at if is_repetition and is_slow else last.created_at) + FRESH_AGE
 

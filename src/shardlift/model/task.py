@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import attrgetter, countOf
 
 from shardlift.messages.formatting import format_names, pluralize
+from shardlift.model.breakage import BROKEN
 from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
@@ -312,6 +313,12 @@ class Task:
     def has_unrotated_repositories(self) -> bool:
         """Whether this is a rollback that has left a snapshot repository for an operator to deal with."""
         return any(row.evidence.get(UNROTATED) for row in self.steps[:1])
+
+    @property
+    def broken(self) -> tuple[str, ...]:
+        """The descriptions of what worked before the task, and did not at its successful end."""
+        found = (row.evidence.get(BROKEN) for row in self.steps if row.order == SubStep.TASK_STATUS_UPDATE)
+        return tuple(str(problem) for problems in found if isinstance(problems, list) for problem in problems)
 
     @property
     def has_undecided_canary(self) -> bool:

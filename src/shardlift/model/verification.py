@@ -66,11 +66,11 @@ class Verifications:
 
         The snapshot must have started immediately after that verification of the repository.
         """
-        result = self.results[repository]
+        result = self.results.get(repository)
         new = frozenset({_get_snapshot_key(snapshot)})
-        if result.failure:
+        if result and result.failure:
             return replace(self, suspect=self.suspect | new)
-        if result.skipped:
+        if result is None or result.skipped:
             return self
         return replace(self, verified={**self.verified, repository: new.union(self.verified.get(repository, ()))})
 

@@ -176,6 +176,7 @@ def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: date
         undoes=upgrade.id,
         follows_abort=follows_abort,
         warnings=upgrade.plan.warnings,
+        repositories=upgrade.plan.repositories,
     )
     return Task(
         id=upgrade.rejection_id,

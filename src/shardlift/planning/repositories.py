@@ -66,8 +66,11 @@ def choose_repository(
 def _find_own_repository(repositories: Sequence[ObservedRepository], default: str) -> ObservedRepository | None:
     writable = [repository for repository in repositories if repository.can_receive_backups]
     named = [repository for repository in writable if repository.name == default]
-    with_policy = [repository for repository in writable if repository.has_policy]
-    for candidates, writers in ((named, _MAY_BE_OWN), (with_policy, _MAY_BE_OWN), (writable, _OWN)):
+    with_policy = [
+        repository for repository in writable if repository.has_policy and not repository.is_for_some_indices
+    ]
+    only = [] if any(repository.is_for_some_indices for repository in writable) else writable
+    for candidates, writers in ((named, _MAY_BE_OWN), (with_policy, _MAY_BE_OWN), (only, _OWN)):
         if len(candidates) == 1 and (candidates[0].writer in writers or candidates[0].is_broken):
             return candidates[0]
     return None
@@ -94,8 +97,12 @@ def _explain_missing_choice(repositories: Sequence[ObservedRepository]) -> str:
 
 
 def _describe_repository(repository: ObservedRepository) -> str:
-    if not repository.can_receive_backups:
+    if repository.is_remote_store:
+        state = "belongs to the remote store"
+    elif not repository.can_receive_backups:
         state = "is read-only" if repository.read_only else "is source-only"
+    elif repository.is_for_some_indices:
+        state = "is used by a policy that saves only some indices"
     elif repository.writer in _MAY_BE_OWN and repository.has_policy:
         state = "is used by a policy"
     else:
@@ -117,15 +124,19 @@ def _advise_choice(cluster: Cluster, repositories: Sequence[ObservedRepository])
     # A relative location is below `path.repo`.
     body = {"type": "fs", "settings": {"location": f"{name}-{cluster.name}"}}
     register = advise(
-        "register one with `{}`, which needs a shared directory in each node's path.repo "
-        "(`shardlift docs snapshots#repositories`){}",
+        "register one with `{}`, after making sure that each node's path.repo is the same shared mount or volume, and "
+        "not inside a container or in /tmp (`shardlift docs snapshots#repositories`){}",
         request("PUT _snapshot/{}", name, body=body),
         "" if name == REPOSITORY and cluster.snapshots.bucket not in registered else f", and add --repository {name}",
     )
     usable = (repository for repository in repositories if repository.can_receive_backups)
     if all(repository.writer is RepositoryWriter.OTHER_CLUSTER for repository in usable):
         return register
-    return advise("add --repository NAME for one that no other cluster writes to (in CSS, `bucket`); or {}", register)
+    return advise(
+        "add --repository NAME for one that may hold all indices, and that no other cluster writes to "
+        "(in CSS, `bucket`); or {}",
+        register,
+    )
 
 
 def advise_repository_repair(cluster: str) -> str:

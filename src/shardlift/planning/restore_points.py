@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from shardlift.model import Cluster, Observation, ObservedSnapshot, Task, TaskStatus, Version
+from shardlift.model import Cluster, Observation, ObservedRepository, ObservedSnapshot, Task, TaskStatus, Version
 from shardlift.model.backups import BackupMatch, IndexLifetime, SnapshotNeeds, list_index_lifetimes, match_backups
 from shardlift.model.host_report import parse_version
 from shardlift.model.plan import PriorSnapshots
@@ -18,6 +18,7 @@ from shardlift.model.release_order import get_release_order
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods, list_current_versions
+from shardlift.releases.snapshot_formats import VERSION_ERROR
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,7 @@ class UpgradeHistory:
 class SnapshotInventory:
     """A cluster's indices and snapshots, as they are now.
 
-    `is_complete`: every repository could be listed.
+    `is_complete`: every repository could be listed, and has no snapshot that only another version can read.
     `lost_mounts`: the mounted indices whose source snapshot is gone.
     """
 
@@ -61,9 +62,14 @@ class SnapshotInventory:
             list_index_lifetimes(observation),
             observation.snapshots,
             marks.with_observed_versions(observation, cluster.upgrade_periods),
-            all(not repository.problem or repository.name in listed for repository in observation.repositories),
+            all(_is_fully_listed(repository, listed) for repository in observation.repositories),
             frozenset(observation.lost_mounts),
         )
+
+
+def _is_fully_listed(repository: ObservedRepository, listed: Collection[str]) -> bool:
+    """A snapshot that only the running version cannot read is not lost."""
+    return not repository.problem or (repository.name in listed and VERSION_ERROR not in repository.problem)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,10 @@ from datetime import datetime
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
-from shardlift.model import Observation, ObservedNode, ObservedRepository, ShardCopy
+from shardlift.model import Observation, ObservedNode, ObservedRepository, ShardCopy, SnapshotState, Version
+from shardlift.model.breakage import WorkingRepository
 from shardlift.model.release_order import is_newer
+from shardlift.model.snapshot import RepositoryWriter
 from shardlift.model.upgrade_periods import UpgradePeriods, list_current_versions
 
 
@@ -108,6 +110,29 @@ def find_canary_snapshot_obstacle(
         return ""
     names = format_names([quote_name(name) for name in sorted(set(held))])
     return f"the new version holds {pluralize(len(held), 'shard copy', 'shard copies')}, on {names}"
+
+
+def list_working_repositories(observation: Observation) -> tuple[WorkingRepository, ...]:
+    """Return the repositories that the task must leave working. Only those that can hold backups have been listed."""
+    complete = (entry for entry in observation.snapshots if entry.state is SnapshotState.SUCCESS and entry.started_at)
+    latest = {snapshot.repository: snapshot.name for snapshot in reversed(list(complete))}
+    return tuple(
+        WorkingRepository(entry.name, latest.get(entry.name, ""), entry.has_passed_verification)
+        for entry in observation.repositories
+        if entry.writer is not RepositoryWriter.UNKNOWN and not entry.is_broken
+    )
+
+
+def is_past_old_version(observation: Observation, recorded: Version, target: Version) -> bool:
+    """Return whether the target is the elected master or holds a shard, so the old version cannot restore a snapshot.
+
+    `recorded` stays the old version until an upgrade succeeds, even if all nodes already run the target.
+    """
+    upgraded = {node.name for node in observation.nodes if node.version == target}
+    has_old_version = recorded != target or len(upgraded) < len(observation.nodes)
+    return has_old_version and (
+        observation.elected_master in upgraded or any(map(observation.get_node_copies, upgraded))
+    )
 
 
 def list_unknown_nodes(nodes: Sequence[ObservedNode], master: str, shards: Collection[ShardCopy]) -> list[str]:

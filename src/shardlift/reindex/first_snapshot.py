@@ -2,13 +2,9 @@
 
 from collections.abc import Sequence
 
-from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.fresh_snapshots import FreshSnapshots, WaitReporter, describe_snapshot_stage
-from shardlift.execution.running_snapshots import SnapshotFailedError
 from shardlift.jobs.context import JobContext
-from shardlift.messages.formatting import format_names
-from shardlift.messages.quoting import quote_name
 from shardlift.model import Rebuild, Wait
 from shardlift.model.job import Job
 from shardlift.model.snapshot_request import Occasion, SnapshotRequest
@@ -27,7 +23,8 @@ async def take_rebuild_snapshot(
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         clock = engine.clock
         taker = ctx.snapshots.create_taker(ctx.journal.lease, ctx.cluster, engine)
-        snapshots = FreshSnapshots(taker, engine, clock, ctx.admission.settings, job.id, description)
+        replaced = frozenset(rebuild.index for rebuild in rebuilds)
+        snapshots = FreshSnapshots(taker, engine, clock, ctx.admission.settings, job.id, description, replaced=replaced)
         reported: Wait | None = None
         polled_s = clock.elapsed_s()
 
@@ -42,7 +39,7 @@ async def take_rebuild_snapshot(
 
         while True:  # like the rebuild itself, this waits for a cluster that is briefly unavailable
             try:
-                fresh = await _take_until_covered(snapshots, rebuilds, report_changes)
+                fresh = await _take_until_fresh(snapshots, report_changes)
             except EngineError as error:
                 if not error.is_retryable or clock.elapsed_s() - polled_s >= RETRY_TIMEOUT_S:
                     raise
@@ -52,23 +49,13 @@ async def take_rebuild_snapshot(
                 return
 
 
-async def _take_until_covered(
-    snapshots: FreshSnapshots, rebuilds: Sequence[Rebuild], report: WaitReporter
-) -> SnapshotRequest:
-    is_new = False
-    while True:  # a second snapshot is always fresh
+async def _take_until_fresh(snapshots: FreshSnapshots, report: WaitReporter) -> SnapshotRequest:
+    while True:  # a second snapshot is fresh, or `take` fails
         requests = await snapshots.list_requests()
         complete = [entry for entry in requests if entry.is_complete and entry.description == snapshots.description]
         if (fresh := await snapshots.find_fresh(complete)) is not None:
-            if not (missing := await _list_missing_indices(snapshots.engine, fresh, rebuilds)):
-                return fresh
-            if is_new:
-                raise SnapshotFailedError(
-                    f"the snapshot {fresh.name} lacks {format_names([*map(quote_name, missing)])}",
-                    remedy="check whether the account may take snapshots of these indices",
-                )
+            return fresh
         await snapshots.take(Occasion.REBUILD, report)
-        is_new = True
 
 
 async def cancel_rebuild_snapshot(ctx: JobContext, job: Job) -> None:
@@ -76,10 +63,3 @@ async def cancel_rebuild_snapshot(ctx: JobContext, job: Job) -> None:
     if await SnapshotRequests(ctx.admission.store.database, ctx.cluster.id).list_open(job.id):
         async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
             await ctx.snapshots.create_taker(ctx.journal.lease, ctx.cluster, engine).finish(job.id)
-
-
-async def _list_missing_indices(engine: Engine, request: SnapshotRequest, rebuilds: Sequence[Rebuild]) -> list[str]:
-    """Return the indices that the snapshot lacks, except those that a policy has deleted since they were planned."""
-    found = await engine.fetch_snapshots(request.repository, [request.name])
-    missing = {rebuild.index for rebuild in rebuilds}.difference(*(entry.indices or () for entry in found.values()))
-    return sorted(missing & {copy.index for copy in await engine.fetch_shards()}) if missing else []

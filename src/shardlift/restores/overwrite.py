@@ -6,19 +6,28 @@ from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.calls import NAMES_PER_CHANGE, split_names
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import (
+    BusyError,
+    EngineError,
+    FencedError,
+    NotFoundError,
+    RefusedError,
+    ShardliftError,
+    UsageError,
+)
 from shardlift.execution.changes import ChangeSender
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
 from shardlift.model.changes import ClusterChange
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
@@ -32,7 +41,7 @@ from shardlift.planning.restore.safety_snapshot import (
 )
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
 from shardlift.planning.roles import is_data_node
-from shardlift.snapshots.listing import locate_snapshot
+from shardlift.snapshots.leftovers import delete_leftovers
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.leases import Lease
@@ -108,10 +117,11 @@ class OverwriteGuard:
     streams: Mapping[str, Sequence[str]]
 
     async def prepare(
-        self, confirm: str, deadline: RequestDeadline | None, warnings: Sequence[str]
+        self, confirm: str, repository: str, deadline: RequestDeadline | None, warnings: Sequence[str]
     ) -> SafetySnapshotResult:
         """Require the operator's confirmation, then take a snapshot of the data that will be replaced.
 
+        `repository` receives that snapshot, unless it is empty.
         `warnings` holds warnings about the snapshot being restored. They are included in the request for confirmation.
         """
         if not self.plan.is_destructive:
@@ -119,7 +129,7 @@ class OverwriteGuard:
         require_permission(Permission.OVERWRITE)
         await self._require_no_data_on_absent_nodes()
         if confirm != self.target.name:
-            if failure := await self.snapshots.find_verification_error(self.target):
+            if failure := await self.snapshots.find_verification_error(self.target, repository):
                 warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
             warnings = (
                 *warnings,
@@ -136,7 +146,9 @@ class OverwriteGuard:
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
             note = SnapshotNote("Taken before a restore replaced these indices or the global state")
-            snapshot = await self.snapshots.create_partial_snapshot(self.lease, self.target, name, note, indices)
+            snapshot = await self.snapshots.create_partial_snapshot(
+                self.lease, self.target, name, note, indices, requested=repository
+            )
         except NoRepositoryError as error:
             if self._is_target_cluster_empty():
                 return SafetySnapshotResult()
@@ -256,7 +268,7 @@ class OverwriteGuard:
         )
         deadline = Deadline(left_s)  # the client waits in real time, even for a simulated cluster
         listing = command("shardlift snapshot list {}", self.target.name)
-        snapshot = await locate_snapshot(self.target, self.engine, name)
+        snapshot = await self._locate_safety_snapshot(name)
         while snapshot.state is SnapshotState.RUNNING:
             if deadline.has_expired():
                 raise BusyError(
@@ -268,10 +280,12 @@ class OverwriteGuard:
                     ),
                 )
             await self.clock.sleep(_POLL_S)
-            snapshot = await locate_snapshot(self.target, self.engine, name)
+            snapshot = await self._locate_safety_snapshot(name)
         contents = await self.engine.restores.fetch_contents(snapshot.repository, name)
         problems = [failure for failure in contents.failures if not is_shard_unreadable(failure)]
         if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
+            delete = partial(self.engine.delete_snapshot, snapshot.repository, name)
+            await delete_leftovers(self.target, self.engine, snapshot.repository, name, delete)
             raise RefusedError(
                 f"the safety snapshot {name} failed, so nothing was replaced: "
                 f"{format_names(problems) or snapshot.state}",
@@ -280,6 +294,12 @@ class OverwriteGuard:
         if request_deadline is not None:
             await request_deadline.require_client_connected()
         return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
+
+    async def _locate_safety_snapshot(self, name: str) -> ObservedSnapshot:
+        try:
+            return await self.snapshots.locate_own_snapshot(self.target, self.engine, name)
+        except NotFoundError as error:
+            raise RefusedError(f"nothing was replaced, because {error.message}", remedy=error.remedy) from None
 
     def _is_target_cluster_empty(self) -> bool:
         """Return whether the target cluster has no user data.

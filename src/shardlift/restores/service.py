@@ -62,6 +62,7 @@ from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan
 from shardlift.restores.sequence import RestoreSequence
 from shardlift.restores.submission import RESTORE_SUBJECT, RestoreSubmitter
 from shardlift.snapshots.listing import locate_snapshot
+from shardlift.snapshots.repository import resolve_repository
 from shardlift.snapshots.service import SnapshotService, lock_cluster
 from shardlift.snapshots.validation import validate_index_patterns
 from shardlift.store.encryption import EncryptionError
@@ -214,7 +215,7 @@ class RestoreService:
 
         `into`: a different cluster of the project.
         `indices`: comma-separated names and patterns; all by default.
-        `safety_repository`: the target's repository for the safety snapshot, and for all later snapshots.
+        `safety_repository`: the target's repository for the safety snapshot.
         `deadline`: the deadline for the safety snapshot.
 
         Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
@@ -227,7 +228,6 @@ class RestoreService:
         validate_index_patterns(indices, limit_names=False)  # the command that undoes a restore names every index
         target = await self._store.load_cluster(into, source.project_id) if into else source
         set_audit_action("snapshot.restore", cluster_id=target.id)
-        target = await self._snapshots.store_repository_choice(target, safety_repository)
         snapshot, deletions = await self._fetch_source_snapshot(source, target, ref)
         set_audit_action(
             "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
@@ -238,6 +238,8 @@ class RestoreService:
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
             await changes.settle(RESTORE_SUBJECT)
+            if safety_repository:  # an invalid name is an error, even if no safety snapshot is needed
+                await resolve_repository(target, engine, safety_repository)
             planned = await _plan_on_target(engine, request)
             plan, contents = planned.plan, planned.contents
             hosts = self._backend.get_cluster_driver(target)
@@ -248,7 +250,7 @@ class RestoreService:
             )
             confirm = target.name if into and options.confirm == into else options.confirm
             drops = describe_dropped_filters(planned.placement.dropped, is_done=False)
-            safety = await overwrite.prepare(confirm, deadline, (*warnings, *drops))
+            safety = await overwrite.prepare(confirm, safety_repository, deadline, (*warnings, *drops))
             warnings += (
                 *list_safety_snapshot_warnings(safety.snapshot),
                 *warn_about_unsaved_indices(safety.unsaved_indices),
@@ -284,7 +286,7 @@ class RestoreService:
     ) -> tuple[ObservedSnapshot, Mapping[str, float]]:
         try:
             async with self._backend.open_engine(source) as engine:
-                snapshot = await locate_snapshot(source, engine, ref)
+                snapshot = await locate_snapshot(source, engine, ref, prefers_writable=False)
                 repository = snapshot.repository
                 current = await self._store.load_cluster(source.id)
                 if current.abandoned or current.verifications.results:
@@ -355,7 +357,7 @@ def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> N
         )
     if snapshot.state is SnapshotState.FAILED:
         raise RefusedError(
-            f"the snapshot {quote_name(snapshot.name)} failed, or its files are missing",
+            f"the snapshot {quote_name(snapshot.name)} failed, or this cluster cannot read it",
             remedy=advise("`{}` lists the other snapshots", list_command),
         )
 

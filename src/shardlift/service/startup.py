@@ -53,6 +53,7 @@ async def open_service(
             yield service
         finally:
             await service.operations.close()
+            await service.stop_snapshot_watches()
             await backend.close()
             await service.keys.flush()
 

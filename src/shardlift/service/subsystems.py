@@ -94,7 +94,14 @@ class Subsystems:
             sites=self.sites,
         )
         self._create_claim = partial(ClusterClaim, self.store, backend, settings, clock)
-        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend, self._create_claim)
+        self._control = TaskControl(
+            self.store,
+            clock,
+            settings.project_clusters_max,
+            backend,
+            self._create_claim,
+            get_snapshots=lambda: self.snapshots,
+        )
         self.task_changes = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
         self.sessions = SessionService(SessionStore(database), clock, settings)
         self.monitor = Monitor(backend, clock)
@@ -160,6 +167,12 @@ class Subsystems:
             self.clock,
             leases=self.leases,
         )
+
+    @needs_permission(Permission.INTERNAL)
+    async def stop_snapshot_watches(self) -> None:
+        """Cancel the snapshots that could fill a disk once this process has ended. Most commands have started none."""
+        if "snapshots" in vars(self):
+            await self.snapshots.close()
 
     @cached_property
     def restores(self) -> RestoreService:

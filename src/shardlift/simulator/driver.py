@@ -5,7 +5,7 @@ Each change to a host is recorded in `SimWorld.effects`. A repeated call that ch
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from shardlift.errors import DriverError
@@ -21,8 +21,9 @@ from shardlift.hosts.protocol import (
     StopResult,
 )
 from shardlift.model import Image, NewHost, Node, ObservedPlugin, Rehearsal, Version
+from shardlift.model.repository_storage import Place
 from shardlift.processes.subprocesses import ProgramResult
-from shardlift.simulator import data_dirs, membership
+from shardlift.simulator import data_dirs, membership, snapshots
 from shardlift.simulator.builder import build_extra_node
 from shardlift.simulator.entities import (
     SavedDataDirectory,
@@ -85,6 +86,12 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
                 }
         elif not simulated.extra:
             simulated.image_id = image.id
+
+    async def inspect_directories(self, node: Node, paths: Sequence[str]) -> Mapping[str, Place]:
+        world = self._get_world(node)
+        world.advance()
+        places = {path: snapshots.inspect_repository(world, self._get_sim_node(node), path) for path in paths}
+        return {path: place for path, place in places.items() if place is not None}
 
     async def find_process(self, node: Node) -> EngineProcess | None:
         world = self._get_world(node)
@@ -149,6 +156,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if simulated.image_id != image.id:
             async with self._simulate_host_change("switch", node):
                 simulated.image_id, simulated.engine, simulated.version = image.id, image.engine, image.version
+                snapshots.recreate_container(self._get_world(node), simulated)
             changed = True
         return changed
 

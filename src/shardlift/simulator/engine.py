@@ -30,7 +30,8 @@ from shardlift.model import (
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.lifecycle import PolicyError, PolicyStatus
-from shardlift.model.observation import Members
+from shardlift.model.observation import Disk, Members
+from shardlift.model.repository_storage import RepositoryRoots
 from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods
@@ -388,8 +389,27 @@ class _BaseSimEngine(Engine):
         async with self._calls.read("snapshot_runs") as world:
             return snapshots.list_running_snapshots(world)
 
-    async def list_policy_repositories(self) -> frozenset[str]:
-        return frozenset()
+    async def list_policy_repositories(self) -> Mapping[str, bool]:
+        return {}
+
+    async def fetch_repository_roots(self) -> Mapping[str, RepositoryRoots]:
+        async with self._calls.read("repository_roots") as world:
+            return {member.name: RepositoryRoots("/", ("/",)) for member in list_nodes(world)}
+
+    async def fetch_data_disks(self) -> Mapping[str, tuple[Disk, ...]]:
+        async with self._calls.read("data_disks") as world:
+            nodes = (node for node in world.nodes.values() if node.up)
+            return {
+                node.name: (Disk(node.disk_bytes, max(node.disk_bytes - world.get_used_bytes(node), 0)),)
+                for node in nodes
+            }
+
+    async def require_readable_snapshot(self, repository: str, name: str) -> None:
+        if not await self.fetch_snapshots(repository, [name]):
+            raise EngineError(f"snapshot_missing_exception: [{repository}:{name}] is missing", status=404)
+
+    async def clean_up_repository(self, repository: str) -> None:
+        """Do nothing: the deletion of a simulated snapshot leaves no files."""
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         async with self._calls.read("mounts") as world:

@@ -304,6 +304,30 @@ class PersistedMetadata:
 
 
 @dataclass(slots=True)
+class SimRepository:
+    """The storage of the cluster's repository.
+
+    `node`: the node whose data disk or container has it, or empty for a shared mount of `disk_bytes`.
+    `is_in_container`: the installation of another image on that node deletes it.
+    `is_visible`: the hosts report where it is.
+    `written`: for each snapshot, the bytes that it adds, and the times between which it writes them.
+    """
+
+    node: str = ""
+    is_in_container: bool = False
+    is_visible: bool = True
+    disk_bytes: int = 2**50
+    written: dict[str, tuple[int, float, float]] = field(default_factory=dict)
+
+    def measure_written_bytes(self, name: str, now_s: float) -> int:
+        size_bytes, from_s, until_s = self.written.get(name, (0, 0, 0))
+        return size_bytes if now_s >= until_s else int(size_bytes * (now_s - from_s) / (until_s - from_s))
+
+    def measure_used_bytes(self, now_s: float) -> int:
+        return sum(self.measure_written_bytes(name, now_s) for name in self.written)
+
+
+@dataclass(slots=True)
 class SimSnapshotIndex:
     """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing."""
 

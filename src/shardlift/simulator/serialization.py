@@ -19,6 +19,7 @@ from shardlift.simulator.entities import (
     SimIndexRestore,
     SimNode,
     SimReindexTask,
+    SimRepository,
     SimRollbackData,
     SimShardCopy,
     SimShardRecovery,
@@ -106,6 +107,7 @@ def to_document(world: SimWorld) -> Document:
         "hosts": _get_hosts_adapter().dump_python(hosts, mode="json", exclude_defaults=True),
         "returns": world.returns,
         "undone_writes": world.undone_writes,
+        "repository": asdict(world.repository),
         "repository_disabled": world.repository_disabled,
         "repository_read_only": world.repository_read_only,
         "repository_shared": world.repository_shared,
@@ -168,6 +170,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
         for field_name in _HOST_FIELDS:
             setattr(world.nodes[name], field_name, getattr(host, field_name))
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
+    world.repository = SimRepository(**document.get("repository", {}))
     world.repository_disabled = document.get("repository_disabled", False)
     world.repository_read_only = document.get("repository_read_only", False)
     world.repository_shared = document.get("repository_shared", True)

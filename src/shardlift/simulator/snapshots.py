@@ -13,11 +13,14 @@ from shardlift.model.abandoned_history import (
     Definition,
     get_repository_location,
 )
+from shardlift.model.containers import advise_mount
+from shardlift.model.observation import Disk
+from shardlift.model.repository_storage import Place, Volatility
 from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.verification import describe_unshared_storage
 from shardlift.simulator import movement
-from shardlift.simulator.entities import MIB, SimIndex, SimSnapshotIndex
+from shardlift.simulator.entities import MIB, SimIndex, SimNode, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
 REPOSITORY = ObservedRepository(backups.REPOSITORY)
@@ -40,9 +43,7 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     chosen = _resolve_indices(cluster, indices)
     if not chosen and indices != "*" and not may_be_empty:
         raise EngineError(f"no index matches {indices}", status=_NOT_FOUND)
-    seconds = (
-        sum(index.copy_bytes * index.primaries for index in chosen if index.name not in snapshotted) / _BYTES_PER_S
-    )
+    size_bytes = sum(index.copy_bytes * index.primaries for index in chosen if index.name not in snapshotted)
     names = tuple(index.name for index in chosen)
     shards = sum(index.primaries for index in chosen)
     version = _get_master_version(cluster)
@@ -57,7 +58,8 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     }
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.is_data_node for node in cluster.nodes.values())
-    seconds = max(seconds / max(data_nodes, 1), _DURATION_MIN_S)
+    seconds = max(size_bytes / _BYTES_PER_S / max(data_nodes, 1), _DURATION_MIN_S)
+    cluster.repository.written[name] = size_bytes, cluster.now_s, cluster.now_s + seconds
     # Fix the wall-clock end time now, so that every process that runs this event reports the same one.
     cluster.schedule_event(seconds, "snapshot_ended", name, start_ms + int(seconds * 1000 / cluster.speed))
 
@@ -69,9 +71,33 @@ def delete_snapshot(cluster: SimClusterState, name: str) -> None:
     """
     deleted = cluster.snapshots.pop(name, None)
     cluster.saved_indices.pop(name, None)
+    cluster.repository.written.pop(name, None)
     if deleted is not None and deleted.state is SnapshotState.RUNNING:
         cluster.snapshotting = frozenset()
         movement.reroute(cluster)
+
+
+def inspect_repository(cluster: SimClusterState, node: SimNode, path: str) -> Place | None:
+    """Describe the repository's directory on a node. To the other nodes, a node's own disk is a shared mount."""
+    repository = cluster.repository
+    if not repository.is_visible:
+        return None
+    owner = cluster.nodes.get(repository.node)
+    if owner is None or repository.is_in_container:
+        total, used = repository.disk_bytes, repository.measure_used_bytes(cluster.now_s)
+    else:
+        total, used = owner.disk_bytes, cluster.get_used_bytes(owner)
+    place = Place(path, Disk(total, max(total - used, 0)), owner is node and not repository.is_in_container)
+    if owner is node and repository.is_in_container:
+        return replace(place, volatility=Volatility.CONTAINER, remedy=advise_mount(node.name, path, "./snapshots"))
+    return place
+
+
+def recreate_container(cluster: SimClusterState, node: SimNode) -> None:
+    """Delete the snapshots, if the repository is in this node's container."""
+    if cluster.repository.is_in_container and cluster.repository.node == node.name:
+        for name in list(cluster.snapshots):
+            delete_snapshot(cluster, name)
 
 
 def register_repository(cluster: SimClusterState, name: str, definition: Definition) -> None:
@@ -169,9 +195,7 @@ def list_running_snapshots(cluster: SimClusterState) -> tuple[RunningSnapshot, .
     assert started_at is not None, "the simulator has started it"
     done_s = max(cluster.to_wall_time_ms(cluster.now_s) / 1000 - started_at.timestamp(), 0) * cluster.speed
     share = done_s / max(done_s + end_s - cluster.now_s, _DURATION_MIN_S)
-    total_bytes = sum(
-        cluster.indices[index].copy_bytes for index, _ in cluster.snapshotting if index in cluster.indices
-    )
+    total_bytes = cluster.repository.written.get(name, (0,))[0]
     return (RunningSnapshot(name, REPOSITORY.name, int(share * shards), shards, int(share * total_bytes), total_bytes),)
 
 

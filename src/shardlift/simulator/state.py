@@ -17,6 +17,7 @@ from shardlift.simulator.entities import (
     SimIndexRestore,
     SimNode,
     SimReindexTask,
+    SimRepository,
     SimShardCopy,
     SimShardRecovery,
     SimSnapshotIndex,
@@ -80,6 +81,7 @@ class SimClusterState:
         self.reindexing: dict[str, SimReindexTask] = {}
         self.failed_writes = 0
         self.returns = self.undone_writes = 0
+        self.repository = SimRepository()
         self.repository_disabled = False
         self.repository_read_only = False
         self.dangling: tuple[str, ...] = ()
@@ -152,6 +154,8 @@ class SimClusterState:
 
     def get_used_bytes(self, node: SimNode) -> int:
         used = node.filler_bytes + self.get_node_usage(node.name).bytes
+        if self.repository.node == node.name and not self.repository.is_in_container:
+            used += self.repository.measure_used_bytes(self.now_s)
         if partial := self.measure_partial_copies():
             used += sum(partial.get(copy.index, 0) for copy in self.get_allocated_copies(node.name))
         return used

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from shardlift.engine.protocol import Engine
 from shardlift.engine.snapshot_search import SnapshotSearch
 from shardlift.errors import EngineError, NotFoundError, RefusedError
-from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ObservedNode, ObservedRepository, ObservedSnapshot, Snapshot
@@ -67,6 +66,7 @@ class SnapshotLister:
         if search.errors and len(search.errors) == len(repositories):
             raise next(iter(search.errors.values()))
         await search.read_until_decided(list_without_indices)
+        await search.explain_unreadable()
         described = await self._describe(cluster, engine, _drop_duplicates(search.snapshots, repositories))
         shown = (entry for entry in described if not (entry.archive and entry.observed.unsafe))
         errors = {repository: error.message for repository, error in search.errors.items()}
@@ -129,26 +129,32 @@ async def find_snapshots_by_name(cluster: Cluster, engine: Engine, name: str) ->
     return _drop_duplicates(found, repositories)
 
 
-async def locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:
+async def locate_snapshot(
+    cluster: Cluster, engine: Engine, ref: str, *, prefers_writable: bool = True
+) -> ObservedSnapshot:
     """Return the snapshot with this name or ID, without its indices.
 
-    Of several with the same name, this returns the one in a writable repository, because a rotation leaves the others
-    behind. Raises NotFoundError, RefusedError if the name is still ambiguous, and EngineError.
+    `prefers_writable`: of several with the same name, return the one in a writable repository. Only that one can have
+    just been taken, or be deleted. Raises NotFoundError, RefusedError if the name is ambiguous, and EngineError.
     """
     found = await find_snapshots_by_name(cluster, engine, ref)
     if not found:
         return await _find_in_listings(cluster, engine, ref)
     if len(found) == 1:
         return found[0]
-    writable = {repository.name for repository in await engine.list_repositories() if not repository.read_only}
-    first, *others = [snapshot for snapshot in found if snapshot.repository in writable] or found
-    if others:
-        repositories = format_names([quote_name(snapshot.repository) for snapshot in (first, *others)])
-        raise RefusedError(
-            f"different snapshots are named {quote_name(ref)}, in the repositories {repositories}",
-            remedy=advise("use the `snapshot_id` from `shardlift snapshot list {} --json`", cluster.name),
-        )
-    return first
+    if prefers_writable:
+        writable = {repository.name for repository in await engine.list_repositories() if not repository.read_only}
+        if len(preferred := [snapshot for snapshot in found if snapshot.repository in writable]) == 1:
+            return preferred[0]
+    choices = (
+        f"{snapshot_id} is in repository {quote_name(snapshot.repository)}"
+        + (f", from {snapshot.started_at:%Y-%m-%d %H:%M} UTC" if snapshot.started_at else "")
+        for snapshot_id, snapshot in _assign_ids(cluster, found).items()
+    )
+    raise RefusedError(
+        f"{len(found)} different snapshots are named {quote_name(ref)}",
+        remedy=f"use one of their IDs in place of the name: {'; '.join(choices)}",
+    )
 
 
 async def _find_in_listings(cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:

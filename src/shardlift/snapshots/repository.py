@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
+from shardlift.engine.snapshot_policies import mark_remote_stores
 from shardlift.engine.snapshot_search import SnapshotSearch
 from shardlift.errors import (
     EngineError,
@@ -19,6 +20,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
+    EngineKind,
     ObservedRepository,
     ObservedSnapshot,
 )
@@ -33,6 +35,7 @@ from shardlift.model.backups import REPOSITORY
 from shardlift.model.changes import ClusterChange
 from shardlift.model.snapshot import CREATE_SNAPSHOT, RepositoryWriter, VerificationResult
 from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.snapshot_order import find_last_writer
 from shardlift.planning.repositories import (
     RepositoryChoice,
     advise_repository_repair,
@@ -64,12 +67,14 @@ async def fetch_repository_choice(
     The result has no problem that only Shardlift's records show, such as a failed verification.
     """
     repositories: Sequence[ObservedRepository] = await engine.list_repositories()
+    if repositories and cluster.engine is EngineKind.OPENSEARCH and not get_cluster_type(cluster.driver).is_provisioned:
+        repositories = mark_remote_stores(repositories, await engine.fetch_nodes())
     if find_explicit_repository(cluster, repositories, requested) is None:
         writable = [repository.name for repository in repositories if repository.can_receive_backups]
         search = SnapshotSearch(engine)
         await search.list_snapshots(writable)
         needs_policies = bool(writable) and not requested
-        with_policy = await engine.list_policy_repositories() if needs_policies else ()
+        with_policy = await engine.list_policy_repositories() if needs_policies else {}
         repositories = search.mark_repositories(repositories, SnapshotMarks(), with_policy)
     return choose_repository(cluster, repositories, requested, default)
 
@@ -139,6 +144,21 @@ async def require_deletable(cluster: Cluster, engine: Engine, snapshot: Observed
     has_evidence = repository.name == REPOSITORY or repository.has_policy or any(s.is_own for s in search.snapshots)
     if not has_evidence or repository.writer in {RepositoryWriter.UNKNOWN, RepositoryWriter.OTHER_CLUSTER}:
         raise RefusedError(f"{where} repository {name}, which may belong to another cluster", remedy=elsewhere)
+
+
+async def is_only_writer(cluster: Cluster, engine: Engine, repository: str, ignored: str) -> bool:
+    """Return whether there is evidence that no other cluster writes to a repository, apart from one snapshot.
+
+    An operator's choice of the repository is no such evidence.
+    """
+    if get_cluster_type(cluster.driver).is_provisioned and repository == REPOSITORY:
+        return True
+    search = SnapshotSearch(engine)
+    await search.list_snapshots([repository])
+    writer = find_last_writer([snapshot for snapshot in search.snapshots if snapshot.name != ignored])
+    if search.problems or writer in {RepositoryWriter.UNKNOWN, RepositoryWriter.OTHER_CLUSTER}:
+        return False
+    return writer is not RepositoryWriter.OTHER_TOOL or repository in await engine.list_policy_repositories()
 
 
 async def add_repository(backend: ClusterBackend, changes: ChangeSender, cluster: Cluster) -> None:

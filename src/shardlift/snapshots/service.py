@@ -17,6 +17,7 @@ from shardlift.access.permissions import Permission, deny_by_default, needs_perm
 from shardlift.engine.protocol import Engine
 from shardlift.errors import (
     EngineError,
+    NotFoundError,
     RefusedError,
     ShardliftError,
     report_completed,
@@ -25,6 +26,7 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
 from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.execution.downtime.rotation import RepositoryRotator, Rotation
+from shardlift.execution.freshness import FreshnessCheck
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
@@ -38,10 +40,16 @@ from shardlift.model import (
 from shardlift.model.backups import REPOSITORY, Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.model.snapshot_request import SnapshotRequest
+from shardlift.model.upgrade_periods import list_current_versions
 from shardlift.model.values import parse_comma_list
 from shardlift.planning.advice.rotation import advise_unrotated, describe_unrotated
 from shardlift.planning.repositories import advise_repository_repair, advise_repository_rotation
+from shardlift.planning.snapshot_space import MORE_SPACE
+from shardlift.snapshots.background_watch import BackgroundWatches
 from shardlift.snapshots.canary_request import CanarySnapshotRequester
+from shardlift.snapshots.disk_watch import SnapshotDiskWatch
+from shardlift.snapshots.leftovers import explain_vanished_snapshot
 from shardlift.snapshots.listing import SnapshotLister, SnapshotListing, find_snapshots_by_name, locate_snapshot
 from shardlift.snapshots.repository import (
     NoRepositoryError,
@@ -97,7 +105,13 @@ class SnapshotService:
         self._leases = leases
         self._starter = SnapshotStarter(snapshot_store, objects, store, backend, clock)
         self._lister = SnapshotLister(store, snapshot_store)
+        self._watches = BackgroundWatches(backend)
         self._logged_errors: dict[str, str] = {}
+
+    @needs_permission(Permission.INTERNAL)
+    async def close(self) -> None:
+        """Cancel the snapshots that this process can no longer keep from filling a data disk."""
+        await self._watches.close()
 
     @needs_permission(Permission.READ)
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
@@ -118,10 +132,47 @@ class SnapshotService:
         Clients poll a running snapshot, so that has neither its indices nor its `required_version`.
         """
         async with self._backend.open_engine(cluster) as engine:
-            found = await locate_snapshot(cluster, engine, ref)
+            found = await self.locate_own_snapshot(cluster, engine, ref)
             if found.state is SnapshotState.RUNNING:
-                return await self._lister.describe_snapshot(cluster, engine, found)
+                described = await self._lister.describe_snapshot(cluster, engine, found)
+                return replace(described, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, found.name))
             return await self._describe_with_indices(cluster, engine, found)
+
+    @needs_permission(Permission.READ)
+    async def locate_own_snapshot(self, cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:
+        """Like `locate_snapshot`, but the NotFoundError says what became of a snapshot that Shardlift has started."""
+        try:
+            found = await locate_snapshot(cluster, engine, ref)
+        except NotFoundError:
+            await self._raise_if_canceled(cluster, ref)
+            if not self._watches.has_started(cluster.id, ref):
+                raise
+            cause = await explain_vanished_snapshot(engine, ref)
+            raise NotFoundError(f"the snapshot {ref} has started, but {cause}", remedy="fix the cause") from None
+        await self._raise_if_canceled(cluster, ref)  # a canceled snapshot is briefly listed as failed
+        return found
+
+    async def _raise_if_canceled(self, cluster: Cluster, name: str) -> None:
+        if reason := await self._watches.find_cancellation(cluster.id, name):
+            raise NotFoundError(f"the snapshot {name} does not fit: {reason}", remedy=MORE_SPACE)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def has_fresh_snapshot(self, cluster: Cluster) -> bool:
+        """Return whether Shardlift has a fresh snapshot for the cluster's oldest version. Unknown counts as no."""
+        with suppress(EngineError):
+            async with self._backend.open_engine(cluster) as engine:
+                history = await self._lister.fetch_version_history(cluster, engine)
+                oldest = list_current_versions(history.periods, history.nodes)[0]
+                notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
+                listed = history.mark_snapshots((await self._lister.list_snapshots(cluster, engine)).snapshots)
+                check = FreshnessCheck(engine, self._clock)
+                for found in (entry.observed for entry in listed):
+                    if found.name in notes and found.started_at and found.can_restore_into(oldest):
+                        skipped = await self._starter.list_skipped_objects(cluster, found.uuid)
+                        request = SnapshotRequest(None, "", found.started_at, found.name, "", skipped=skipped)
+                        if await check.find_fresh([replace(request, repository=found.repository, uuid=found.uuid)]):
+                            return True
+        return False
 
     @needs_permission(Permission.SEE)  # like the plan of a rebuild
     async def choose_repository(self, cluster: Cluster, requested: str = "") -> str:
@@ -133,6 +184,9 @@ class SnapshotService:
                 location = await fetch_repository_location(engine, repository)
                 require_working_repository(cluster, repository, recorded.find_result(repository, location))
             await require_snapshot_privilege(cluster, engine)
+            hosts = self._backend.get_cluster_driver(cluster)
+            if hosts.has_disks:
+                (await SnapshotDiskWatch.open(engine, hosts, cluster, repository)).require_room("")
         return repository
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -171,7 +225,7 @@ class SnapshotService:
         async with self._lock_cluster(cluster) as (engine, lease):
             history = await self._lister.fetch_version_history(cluster, engine)
             order = SnapshotOrder(await resolve_repository(cluster, engine), name, SnapshotNote(description), indices)
-            return history.mark_snapshots([await self._starter.start(lease, cluster, engine, order)])[0]
+            return history.mark_snapshots([await self._start(lease, cluster, engine, order)])[0]
 
     @needs_permission(Permission.INTERNAL)
     def create_taker(self, lease: Lease, cluster: Cluster, engine: Engine) -> SnapshotTaker:
@@ -180,23 +234,24 @@ class SnapshotService:
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def create_partial_snapshot(
-        self, lease: Lease, cluster: Cluster, name: str, note: SnapshotNote, indices: Sequence[str]
+        self, lease: Lease, cluster: Cluster, name: str, note: SnapshotNote, indices: Sequence[str], *, requested: str
     ) -> Snapshot:
         """Start a partial snapshot of the global state and the readable shards of the given indices.
 
-        Raises the same errors as `create`, except that a failed verification only marks the snapshot.
+        `requested` is its repository, and is not stored. Raises the same errors as `create`, except that a failed
+        verification only marks the snapshot.
         """
         async with self._backend.open_engine(cluster) as engine:
-            repository = await resolve_repository(cluster, engine)
+            repository = await resolve_repository(cluster, engine, requested)
             order = SnapshotOrder(repository, name, note, ",".join(indices) or "-*", partial=True, is_safeguard=True)
-            return await self._starter.start(lease, cluster, engine, order)
+            return await self._start(lease, cluster, engine, order)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
-    async def find_verification_error(self, cluster: Cluster) -> str:
+    async def find_verification_error(self, cluster: Cluster, requested: str) -> str:
         """Verify the cluster's repository. Return why it fails, or an empty string if it passes or that is unknown."""
         with suppress(NoRepositoryError, EngineError):
             async with self._backend.open_engine(cluster) as engine:
-                repository = await resolve_repository(cluster, engine)
+                repository = await resolve_repository(cluster, engine, requested)
                 return (await self._starter.verify_repository(cluster, engine, repository)).failure
         return ""
 
@@ -304,10 +359,11 @@ class SnapshotService:
             # If another cluster's snapshot has this name, this one fails and the error is logged.
             existing = (await engine.fetch_snapshots(repository, [name], indices=False)).get(name)
             if existing is not None and not existing.foreign:
-                return  # the process crashed after taking the snapshot, but before recording it
+                await self._starter.record_start(cluster, existing)  # a crash has followed its start
+                return
             await self._delete_expired_snapshots(lease, cluster, engine, repository)
             order = SnapshotOrder(repository, name, SnapshotNote(automatic=True), schedule.settings.indices)
-            snapshot = await self._starter.start(lease, cluster, engine, order)
+            snapshot = await self._start(lease, cluster, engine, order)
             if snapshot.observed.unsafe:
                 _log.warning(
                     "automatic snapshot may not restore", snapshot=name, remedy=advise_repository_rotation(cluster.name)
@@ -339,6 +395,11 @@ class SnapshotService:
 
     # Internal helpers
 
+    async def _start(self, lease: Lease, cluster: Cluster, engine: Engine, order: SnapshotOrder) -> Snapshot:
+        snapshot, watch = await self._starter.start(lease, cluster, engine, order)
+        self._watches.start(watch, order.name)
+        return replace(snapshot, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, order.name))
+
     async def _create_during_approval_wait(
         self, cluster: Cluster, task_id: str, name: str, description: str, indices: str
     ) -> Snapshot:
@@ -347,7 +408,10 @@ class SnapshotService:
             skipped = await requester.start(task_id, name, description, indices)
             if not (found := await find_snapshots_by_name(cluster, engine, name)):
                 raise EngineError(f"the snapshot {name} was deleted as soon as it had started", remedy="try again")
-            return replace(await self._describe_with_indices(cluster, engine, found[0]), skipped=skipped)
+            hosts = self._backend.get_cluster_driver(cluster)
+            self._watches.start(await SnapshotDiskWatch.open(engine, hosts, cluster, found[0].repository), name)
+            described = await self._describe_with_indices(cluster, engine, found[0])
+            return replace(described, skipped=skipped, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, name))
 
     async def _describe_with_indices(self, cluster: Cluster, engine: Engine, found: ObservedSnapshot) -> Snapshot:
         found = (await engine.fetch_snapshots(found.repository, [found.name])).get(found.name, found)
@@ -385,6 +449,7 @@ class SnapshotService:
                 change = ClusterChange(format_snapshot_subject(name), f"delete the snapshot {quote_name(name)}", result)
                 await self._create_sender(lease, engine).send(change, partial(engine.delete_snapshot, repository, name))
                 done.append(f"the snapshot {name} was deleted")
+                self._watches.forget(cluster.id, name)
                 await self._objects.delete(cluster.project_id, snapshot.uuid)
 
     def _create_sender(self, lease: Lease, engine: Engine) -> ChangeSender:

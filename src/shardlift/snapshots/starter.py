@@ -12,6 +12,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import (
     BusyError,
     EngineError,
+    ShardliftError,
     UsageError,
 )
 from shardlift.execution.backend import ClusterBackend
@@ -31,8 +32,11 @@ from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapsh
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.restore import NameKind
 from shardlift.model.snapshot import VerificationResult
+from shardlift.model.snapshot_request import ALL_OBJECTS
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.restore.patterns import add_rebuilt_indices
+from shardlift.snapshots.disk_watch import SnapshotDiskWatch
+from shardlift.snapshots.leftovers import explain_vanished_snapshot
 from shardlift.snapshots.listing import SnapshotLister
 from shardlift.snapshots.repository import (
     add_repository,
@@ -49,7 +53,6 @@ from shardlift.store.snapshots import SnapshotNote, SnapshotStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
-ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
 _SNAPSHOTS_MAX = 500
 
 _log = structlog.get_logger(__name__)
@@ -62,6 +65,7 @@ class SnapshotOrder:
     `partial`: it skips unavailable shards.
     `is_safeguard`: it precedes an upgrade, a rebuild or a restore. It then does not count against the limit, and is
     refused in a repository that is unsafe after a rollback.
+    `saves_rollback_data`: the upgrade that follows also needs disk space.
     """
 
     repository: str
@@ -70,6 +74,7 @@ class SnapshotOrder:
     indices: str = ""
     partial: bool = False
     is_safeguard: bool = False
+    saves_rollback_data: bool = False
 
 
 @dataclass(frozen=True)
@@ -89,8 +94,8 @@ class SnapshotStarter:
         engine: Engine,
         order: SnapshotOrder,
         before_sending: Callable[[], Awaitable[None]] | None = None,
-    ) -> Snapshot:
-        """Start a snapshot. `before_sending` runs once nothing else prevents it."""
+    ) -> tuple[Snapshot, SnapshotDiskWatch]:
+        """Start a snapshot, whose disks the caller must then watch. `before_sending` runs once nothing prevents it."""
         repository, name = order.repository, order.name
         journal = RollbackJournal(self.store.database, lease)
         changes = ChangeSender.from_journal(journal, engine)
@@ -109,45 +114,60 @@ class SnapshotStarter:
         # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
         if not (order.note.automatic or order.partial or verification.skipped):
             require_working_repository(cluster, repository, verification)
+        hosts = self.backend.get_cluster_driver(cluster)
+        watch = await SnapshotDiskWatch.open(
+            engine, hosts, cluster, repository, saves_rollback_data=order.saves_rollback_data
+        )
+        watch.require_room(order.indices)
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self.snapshot_store.write_note(cluster.id, name, order.note, names)
-        objects = await _read_objects(cluster, engine)
+        await self._save_objects(cluster, engine, name, listed)
         if order.indices and not order.is_safeguard:  # that has exact names
             existing = (name for name, kind in (await engine.restores.list_names()).items() if kind is NameKind.INDEX)
             order = replace(order, indices=add_rebuilt_indices(order.indices, existing))
         if before_sending is not None:
             await before_sending()
         await _send_order(cluster, changes, order)
-        if not cluster.snapshots.enabled:
-            await self.snapshot_store.update_settings(cluster.id, enabled=True)
         started = (await engine.fetch_snapshots(repository, [name])).get(name)
         if started is None:
-            raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        if not started.is_own and repository != REPOSITORY:  # before 7.3, Elasticsearch drops the mark to choose it by
+            cause = await explain_vanished_snapshot(engine, name)
+            raise ShardliftError(f"the snapshot {name} has started, but {cause}", remedy="fix the cause")
+        # Before 7.3, Elasticsearch drops the mark to choose it by. A restore's choice is only for its safety snapshot.
+        if not (started.is_own or order.partial) and repository != REPOSITORY:
             await self.snapshot_store.store_repository_choice(cluster.id, repository)
-        skipped = await self._save_objects(cluster, started, objects, listed)
-        await self.snapshot_store.update_verifications(
-            cluster.id, lambda known: known.add_snapshot(repository, started)
-        )
+        skipped = await self.record_start(cluster, started)
         lister = SnapshotLister(self.store, self.snapshot_store)
-        return replace(await lister.describe_snapshot(cluster, engine, started), skipped=skipped)
+        return replace(await lister.describe_snapshot(cluster, engine, started), skipped=skipped), watch
+
+    async def record_start(self, cluster: Cluster, started: ObservedSnapshot) -> tuple[str, ...]:
+        """Complete the records of a snapshot, also after a crash. Return the objects that were not saved with it."""
+        if not cluster.snapshots.enabled:
+            await self.snapshot_store.update_settings(cluster.id, enabled=True)
+        await self.snapshot_store.update_verifications(
+            cluster.id, lambda known: known.add_snapshot(started.repository, started)
+        )
+        with suppress(EncryptionError):
+            await self.objects.rename(cluster.project_id, _format_pending_key(cluster, started.name), started.uuid)
+        return await self.list_skipped_objects(cluster, started.uuid)
+
+    async def list_skipped_objects(self, cluster: Cluster, snapshot_uuid: str) -> tuple[str, ...]:
+        with suppress(EncryptionError):
+            if (objects := await self.objects.load(cluster.project_id, snapshot_uuid)) is not None:
+                return objects.unreadable
+        return (ALL_OBJECTS,)
 
     async def _save_objects(
-        self,
-        cluster: Cluster,
-        snapshot: ObservedSnapshot,
-        objects: ClusterObjects | None,
-        others: Sequence[ObservedSnapshot],
-    ) -> tuple[str, ...]:
-        """Save the cluster's objects with the snapshot. Return those that could not be saved."""
-        if objects is None:
-            return (ALL_OBJECTS,)
+        self, cluster: Cluster, engine: Engine, name: str, others: Sequence[ObservedSnapshot]
+    ) -> None:
+        """Save the cluster's objects before the snapshot starts, so under its name: it has no UUID yet."""
+        key = _format_pending_key(cluster, name)
+        await self.objects.delete(cluster.project_id, key)
+        if (objects := await _read_objects(cluster, engine)) is None:
+            return
         try:
-            await self.objects.save(cluster, snapshot.uuid, objects, self.clock.now(), {other.uuid for other in others})
+            await self.objects.save(cluster, key, objects, self.clock.now(), {other.uuid for other in others})
         except (EncryptionError, UsageError) as error:
             _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
-            return (ALL_OBJECTS,)
-        return objects.unreadable
 
     async def verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
         verifier = RepositoryVerifier(self.snapshot_store, self.clock, cluster, engine)
@@ -172,6 +192,10 @@ class SnapshotStarter:
                     cluster.name,
                 ),
             )
+
+
+def _format_pending_key(cluster: Cluster, name: str) -> str:
+    return f"{cluster.id}/{name}"
 
 
 async def _send_order(cluster: Cluster, changes: ChangeSender, order: SnapshotOrder) -> None:

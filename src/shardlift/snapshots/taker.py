@@ -6,7 +6,7 @@ marked before it is sent, and only a check after its end removes the mark.
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
 from itertools import count
@@ -16,18 +16,21 @@ import structlog
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError, UnresponsiveMemberError
 from shardlift.execution.changes import ChangeSender
-from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ObservedSnapshot, SnapshotState
 from shardlift.model.backups import REPOSITORY
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
+from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.snapshot_request import Occasion, RequestState, SnapshotRequest
 from shardlift.model.upgrade_periods import list_current_versions, mark_canary_snapshot, unmark_canary_snapshot
 from shardlift.planning.snapshots import find_canary_snapshot_obstacle, list_unknown_nodes
+from shardlift.snapshots.background_watch import UNWATCHED
+from shardlift.snapshots.disk_watch import NoSpaceError, SnapshotDiskWatch
+from shardlift.snapshots.leftovers import delete_leftovers, explain_incomplete_snapshot, explain_vanished_snapshot
 from shardlift.snapshots.repository import resolve_repository
 from shardlift.snapshots.repository_verification import RepositoryVerifier
-from shardlift.snapshots.starter import ALL_OBJECTS, SnapshotOrder, SnapshotStarter
+from shardlift.snapshots.starter import SnapshotOrder, SnapshotStarter
 from shardlift.store.database import StoreError
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
@@ -37,6 +40,8 @@ from shardlift.store.store import Store
 
 # The others are also useful in a partly upgraded cluster, as a backup for the new version.
 _ONLY_FOR_OLD_VERSION = {Occasion.OPERATOR, Occasion.REFRESH}
+
+_MORE_SPACE = "free up disk space, or register the repository on other storage"  # a retry takes no --repository
 
 _log = structlog.get_logger(__name__)
 
@@ -80,9 +85,15 @@ class SnapshotChecker:
         snapshot = await self.fetch_snapshot(request)
         if snapshot is None:
             if request.state is RequestState.STARTED:
-                await self.requests.advance(request, _close(request, "another client has deleted it"))
+                problem = await explain_vanished_snapshot(self.engine, request.name)
+                await self.requests.advance(request, _close(request, problem))
             return
-        if snapshot.state is SnapshotState.RUNNING:
+        if snapshot.state is SnapshotState.RUNNING or request.state is RequestState.SENT:
+            return  # the holder of the lease records its start first
+        if snapshot.state is not SnapshotState.SUCCESS:
+            await self.requests.advance(
+                request, _close(request, await explain_incomplete_snapshot(self.engine, snapshot))
+            )
             return
         if obstacle := await self.find_obstacle():
             _log.warning("the old version may not restore the snapshot", snapshot=request.name, reason=obstacle)
@@ -91,9 +102,6 @@ class SnapshotChecker:
 
 
 def _record_result(request: SnapshotRequest, snapshot: ObservedSnapshot, obstacle: str) -> SnapshotRequest:
-    if snapshot.state is not SnapshotState.SUCCESS:
-        missing = f"{snapshot.failed_shards} of {pluralize(snapshot.shards, 'shard')}"
-        return _close(request, f"it is {snapshot.state}, with {missing} missing")
     if obstacle and request.occasion in _ONLY_FOR_OLD_VERSION:
         return _close(request, f"the old version may not restore it, because {obstacle}")
     closed = replace(request, state=RequestState.CLOSED, error=None)
@@ -105,9 +113,8 @@ def _record_result(request: SnapshotRequest, snapshot: ObservedSnapshot, obstacl
 
 def _close(request: SnapshotRequest, problem: str) -> SnapshotRequest:
     """Close the request of a snapshot that has started, but is no backup. An operator sees that in the listing."""
-    error = ShardliftError(problem, remedy="check that all primaries are assigned and that the repository has space")
-    is_own = request.occasion is not Occasion.OPERATOR
-    return replace(request, state=RequestState.CLOSED, error=error.as_dict() if is_own else None)
+    error = request.error or ShardliftError(problem, remedy="fix the cause").as_dict()
+    return replace(request, state=RequestState.CLOSED, error=None if request.occasion is Occasion.OPERATOR else error)
 
 
 def _is_temporary(error: ShardliftError) -> bool:
@@ -124,6 +131,7 @@ class SnapshotTaker:
     lease: Lease
     cluster: Cluster
     engine: Engine
+    _watches: dict[str, SnapshotDiskWatch] = field(default_factory=dict)
 
     @property
     def _checker(self) -> SnapshotChecker:
@@ -159,6 +167,46 @@ class SnapshotTaker:
         await self._checker.close_ended_requests(owner_id)
         return next((request.name for request in await self.requests.list_open(owner_id)), None)
 
+    async def watch_disks(self, request: SnapshotRequest, running: Sequence[RunningSnapshot]) -> float:
+        if request.error is not None:  # a crash or a busy master has interrupted the cancellation
+            await self._cancel(request)
+            return 0
+        if (watch := self._watches.get(request.id)) is None:
+            hosts = self.starter.backend.get_cluster_driver(self.cluster)
+            saves = await self._saves_rollback_data(request)
+            watch = await SnapshotDiskWatch.open(
+                self.engine, hosts, self.cluster, request.repository, saves_rollback_data=saves
+            )
+            self._watches[request.id] = watch
+        copied = next((entry.done_bytes for entry in running if entry.name == request.name), 0)
+        if danger := await watch.find_danger(copied):
+            await self._cancel_for(request, danger)
+            return 0
+        return watch.pause_s
+
+    async def cancel_unwatched(self, owner_id: str) -> None:
+        if any(watch.is_data_disk_at_risk for watch in self._watches.values()) and self.lease.is_held():
+            for request in await self.requests.list_open(owner_id):
+                if (watch := self._watches.get(request.id)) and watch.is_data_disk_at_risk:
+                    await self._cancel_for(request, UNWATCHED)
+
+    async def _cancel_for(self, request: SnapshotRequest, reason: str) -> None:
+        """Store the reason first, because whoever finds the snapshot gone closes its request."""
+        doomed = replace(request, error=ShardliftError(reason, remedy=_MORE_SPACE).as_dict())
+        if request.state is RequestState.STARTED and await self.requests.advance(request, doomed):
+            await self._cancel(doomed)
+
+    async def _cancel(self, request: SnapshotRequest) -> None:
+        snapshot = await self._checker.fetch_snapshot(request)
+        if snapshot is not None and snapshot.state is SnapshotState.SUCCESS:  # it has fitted after all
+            await self.requests.advance(request, replace(request, error=None))
+            await self._checker.close_ended_requests(request.task_id or request.job_id or "")
+            return
+        if snapshot is not None and snapshot.state is SnapshotState.RUNNING:
+            await self._delete_snapshot(request.repository, request.name)
+        await self._delete_leftovers(request)
+        await self.requests.advance(request, replace(request, state=RequestState.CLOSED))
+
     async def finish(self, owner_id: str, *, cancel: bool = False) -> None:
         await self._checker.close_ended_requests(owner_id)
         while requests := await self.requests.list_open(owner_id):  # a request may change its state meanwhile
@@ -173,6 +221,23 @@ class SnapshotTaker:
                 has_client = request.occasion is Occasion.OPERATOR and request.state is not RequestState.STARTED
                 closed = replace(request, state=RequestState.CLOSED, error=error.as_dict() if has_client else None)
                 await self.requests.advance(request, closed)
+        own = (
+            request for request in await self.requests.list_all(owner_id) if request.occasion is not Occasion.OPERATOR
+        )
+        if failed := [request for request in own if not request.is_complete]:
+            sent = await self.starter.snapshot_store.load_snapshot_metadata(self.cluster.id)
+            for request in failed:
+                if request.name in sent:
+                    await self._delete_leftovers(request)
+
+    async def _delete_leftovers(self, request: SnapshotRequest) -> None:
+        delete = partial(self._delete_snapshot, request.repository, request.name)
+        await delete_leftovers(self.cluster, self.engine, request.repository, request.name, delete)
+
+    async def _saves_rollback_data(self, request: SnapshotRequest) -> bool:
+        return (
+            request.task_id is not None and (await self.starter.store.load_task(request.task_id)).plan.keeps is not None
+        )
 
     async def _start_or_refuse(self, request: SnapshotRequest) -> None:
         """Start the snapshot, or store the error for whoever has requested it."""
@@ -190,9 +255,11 @@ class SnapshotTaker:
 
     async def _record_error(self, request: SnapshotRequest, error: ShardliftError) -> None:
         """Close the request, unless the snapshot has started, or no operator waits and another attempt may work."""
-        if request.state is RequestState.SENT and await self._checker.fetch_snapshot(request) is not None:
-            await self._record_start(request, (ALL_OBJECTS,))
+        if request.state is RequestState.SENT and (started := await self._checker.fetch_snapshot(request)):
+            await self._record_start(request, await self.starter.record_start(self.cluster, started))
         elif request.state is not RequestState.CLOSED:
+            if isinstance(error, NoSpaceError) and request.occasion is not Occasion.OPERATOR:
+                error.remedy = _MORE_SPACE
             can_wait = request.occasion is not Occasion.OPERATOR and _is_temporary(error)
             state = request.state if can_wait else RequestState.CLOSED
             await self.requests.advance(request, replace(request, state=state, error=error.as_dict()))
@@ -207,8 +274,8 @@ class SnapshotTaker:
         """Start the snapshot unless an earlier process has. Return the objects that were not saved with it."""
         if request.state is RequestState.SENT:
             await self._changes.settle(format_snapshot_subject(request.name))
-            if await self._checker.fetch_snapshot(request) is not None:
-                return (ALL_OBJECTS,)
+            if started := await self._checker.fetch_snapshot(request):
+                return await self.starter.record_start(self.cluster, started)
 
         async def mark_snapshot() -> None:
             await self._require_restorable(request)  # again, because the verification can be slow
@@ -222,7 +289,11 @@ class SnapshotTaker:
         is_safeguard = request.occasion is not Occasion.OPERATOR
         note = SnapshotNote(request.description)
         order = SnapshotOrder(repository, request.name, note, request.indices, is_safeguard=is_safeguard)
-        return (await self.starter.start(self.lease, cluster, self.engine, order, mark_snapshot)).skipped
+        order = replace(order, saves_rollback_data=await self._saves_rollback_data(request))
+        snapshot, self._watches[request.id] = await self.starter.start(
+            self.lease, cluster, self.engine, order, mark_snapshot
+        )
+        return snapshot.skipped
 
     async def _require_restorable(self, request: SnapshotRequest) -> None:
         if request.occasion not in _ONLY_FOR_OLD_VERSION or not (obstacle := await self._checker.find_obstacle()):

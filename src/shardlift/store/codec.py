@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import astuple, replace
+from dataclasses import asdict, astuple, replace
 from datetime import datetime
 from functools import cache, lru_cache
 from typing import Any
@@ -22,6 +22,7 @@ from shardlift.model import (
     Wait,
     Window,
 )
+from shardlift.model.breakage import Breakage
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods
@@ -82,8 +83,17 @@ def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) 
     other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(RollbackData, row.kept)}
     other["held_canary"] = row.canary_node and HeldCanary(row.canary_node, row.canary_task_id, row.canary_old_image_id)
     other["upgrade_periods"] = decode_upgrade_periods(row.mixed_versions)
+    other["breakages"] = decode_breakages(row.broken)
     verifications = decode_verifications(row.repository_verifications)
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
+
+
+def decode_breakages(text: str | None) -> tuple[Breakage, ...]:
+    return from_json(tuple[Breakage, ...], text) if text else ()
+
+
+def encode_breakages(breakages: Iterable[Breakage]) -> str | None:
+    return json.dumps(entries) if (entries := [asdict(breakage) for breakage in breakages]) else None
 
 
 def encode_held_canary(held: HeldCanary | None) -> dict[str, str | None]:

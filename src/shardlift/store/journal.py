@@ -246,6 +246,11 @@ class Journal:
             async with self._open_fenced_transaction() as connection:
                 await change_upgrade_periods(connection, self.lease.cluster_id, change)
 
+    @property
+    def database(self) -> Database:
+        """For the records that need no lease."""
+        return self._database
+
     async def end_task(
         self,
         task_id: str,

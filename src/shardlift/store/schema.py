@@ -13,7 +13,7 @@ _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
 # The last schema that has manual steps in docs/production.md.
-_LAST_REVISION_WITH_STEPS = "0030"
+_LAST_REVISION_WITH_STEPS = "0036"
 _log = structlog.get_logger(__name__)
 
 
@@ -31,7 +31,7 @@ def warn_about_development_build(old_revision: str) -> None:
     if "" < old_revision <= _LAST_REVISION_WITH_STEPS:
         _log.warning(
             "update_needs_manual_steps",
-            reason="the database is from a build that could lose data in an index rebuild",
+            reason="the database is from a build that could lose data under default settings",
             remedy=f"follow the steps for schema {old_revision} in `shardlift docs production#steps-for-older-schemas`",
         )
 

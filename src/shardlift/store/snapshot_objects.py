@@ -72,6 +72,17 @@ class SnapshotObjectStore:
         unreadable = tuple(ISM_OBJECTS if entry == "ISM assignments" else entry for entry in objects.unreadable)
         return replace(objects, ism_positions=positions or objects.ism_positions, unreadable=unreadable)
 
+    async def rename(self, project_id: str, old: str, new: str) -> None:
+        """Move an entry to another key, if it exists. Raises EncryptionError."""
+        match = _build_snapshot_filter(project_id, old)
+        async with self._database.write() as connection:
+            if (encrypted := await connection.scalar(select(table.c.encrypted).where(match))) is None:
+                return
+            packed = self._encryption.decrypt(encrypted, _format_row_label(project_id, old))
+            renewed = self._encryption.encrypt(packed, _format_row_label(project_id, new))
+            await connection.execute(delete(table).where(_build_snapshot_filter(project_id, new)))
+            await connection.execute(update(table).where(match).values(snapshot_uuid=new, encrypted=renewed))
+
     async def delete(self, project_id: str, uuid: str) -> None:
         await write_rows(self._database, delete(table).where(_build_snapshot_filter(project_id, uuid)))
 

@@ -25,6 +25,7 @@ from shardlift.store.codec import (
     decode_node,
     decode_policy,
     decode_spare_node,
+    encode_breakages,
     encode_held_canary,
     encode_plan,
     encode_policy,
@@ -164,6 +165,7 @@ class Store:
             preserved = {"traffic_hook", "snapshot_settings", "kept"}
             values = to_row(cluster, new, version=str(new.version))
             values = {name: value for name, value in values.items() if name not in preserved}
+            values["broken"] = encode_breakages(new.breakages)
             await connection.execute(update(cluster).where(cluster.c.id == new.id).values(values))
             await connection.execute(delete(node).where(node.c.cluster_id == new.id))
             rows = [to_row(node, new_node, position=position) for position, new_node in enumerate(new.nodes)]

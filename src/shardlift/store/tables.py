@@ -204,6 +204,8 @@ cluster = Table(
     Column("repository_verifications", Text),
     # A list of `model.upgrade_periods.UpgradePeriod` as JSON.
     Column("mixed_versions", Text),
+    # A list of `model.breakage.Breakage` as JSON.
+    Column("broken", Text),
     # Only processes in this site can reach the cluster's hosts.
     Column("site", String(64), nullable=False, server_default=""),
     # A `model.RollbackData` as JSON, while a rollback is possible.

@@ -24,6 +24,7 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.abandoned_history import UnrotatedRepository, list_unrotated
+from shardlift.model.breakage import Breakage
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.job import Job, JobStatus
@@ -174,7 +175,7 @@ class ClusterState:
             return SummaryState.NEEDS_OPERATOR
         if self.is_rebuilding or self.phase in _STATES:
             return SummaryState.RUNNING if self.is_rebuilding else _STATES[self.phase]
-        if self.held_canary is not None or self.unrotated_repositories:
+        if self.held_canary is not None or self.unrotated_repositories or self.breakages:
             return SummaryState.NEEDS_OPERATOR
         if self.reading.health is None:
             return SummaryState.UNKNOWN
@@ -257,6 +258,10 @@ class ClusterState:
     def held_canary(self) -> HeldCanary | None:
         """The canary that an ended upgrade has left undecided, unless a running task prevents that decision."""
         return self.cluster.held_canary if self.cluster.running_task is None else None
+
+    @property
+    def breakages(self) -> tuple[Breakage, ...]:
+        return self.cluster.breakages if self.cluster.running_task is None else ()
 
     @property
     def unrotated_repositories(self) -> tuple[UnrotatedRepository, ...]:

@@ -89,8 +89,8 @@ def describe_restore_option(
 
 
 def is_new_snapshot_sufficient(snapshots: SnapshotCoverage | None, repository: str) -> bool:
-    """Return whether Shardlift takes a snapshot that can undo the upgrade. In a partly upgraded cluster, none can."""
-    return bool(repository) and not (snapshots and snapshots.old_version)
+    """Return whether Shardlift takes a snapshot that can undo the upgrade, as it may in a partly upgraded cluster."""
+    return bool(repository) and not (snapshots and snapshots.old_version and snapshots.obstacle)
 
 
 def describe_missing_sources(mounted: Sequence[str]) -> str:

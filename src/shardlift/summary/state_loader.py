@@ -18,6 +18,7 @@ from shardlift.model import (
     TaskStatus,
     UpgradePathStatus,
 )
+from shardlift.model.breakage import Breakage
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.job import Job, JobStatus
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
@@ -26,9 +27,11 @@ from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_co
 from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets
+from shardlift.store.breakages import update_breakages
 from shardlift.store.time_series import load_series
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
 from shardlift.summary.phase import Phase
+lazy from shardlift.execution.breakages import BreakageCheck
 lazy from shardlift.planning.policy_findings import iter_policy_findings
 
 _MAX_RECOVERY_TASKS = 20
@@ -75,6 +78,7 @@ async def load_cluster_states(
     await asyncio.gather(
         *(_poll_cluster_if_stale(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters)
     )
+    clusters = await asyncio.gather(*(_retest_breakages(service, cluster) for cluster in clusters))
     # Build the states only now, because with many clusters, even the first responses can arrive late.
     states = [
         _build_cluster_state(service, releases, cluster, tasks.get(cluster.id), tasks.get(cluster.id))
@@ -84,6 +88,23 @@ async def load_cluster_states(
         replace(state, path=paths.get(state.cluster.id), rebuild=rebuilds.get(state.cluster.id)) for state in states
     ]
     return [await _mark_if_unattended(service, cluster_state) for cluster_state in states]
+
+
+async def _retest_breakages(service: Service, cluster: Cluster) -> Cluster:
+    """Return the cluster without the breakages that an operator has repaired, and delete their records."""
+    if not cluster.breakages or cluster.running_task is not None:
+        return cluster
+
+    async def retest(_last: list[Breakage] | None) -> list[Breakage]:
+        async with service.backend.open_engine(cluster) as engine:
+            check = BreakageCheck(cluster, engine, service.backend.get_cluster_driver(cluster))
+            if repaired := await check.list_repaired(cluster.breakages):
+                await update_breakages(service.store.database, cluster.id, repaired=repaired)
+        return repaired
+
+    key = "breakages", cluster.id, hash(cluster.breakages)
+    repaired = await service.monitor.fetch_cached(key, retest, STALE_S / 2, SNAPSHOTS_TIMEOUT_S) or ()
+    return replace(cluster, breakages=tuple(breakage for breakage in cluster.breakages if breakage not in repaired))
 
 
 async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> ClusterState:
@@ -117,6 +138,7 @@ async def load_cluster_state(
     rebuild = await _find_recent_rebuild(service, cluster, newest) if task is None else None
     task = task if superseded else newest
     await _poll_cluster_if_stale(service, cluster, newest, fresh_s, wait_for_reading=wait_for_reading)
+    cluster = await _retest_breakages(service, cluster)
     state = replace(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task),
         path=path,

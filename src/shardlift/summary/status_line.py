@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from shardlift.model import Health, WaitKind
+from shardlift.summary.breakages import describe_breakages
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import describe_lost_shards, is_blocked_by_old_indices
 from shardlift.summary.connection_summary import CONNECTION_LABELS
@@ -38,10 +39,8 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
         return f"No process is running its {noun}", down and text("and {}", down)
     if cluster_state.rebuild is not None and cluster_state.is_rebuilding and cluster_state.problem is None:
         return "", as_message(to_sentence(describe_rebuild_progress(cluster_state.rebuild)).removesuffix("."))
-    if cluster_state.is_idle and cluster_state.problem is None and (held := cluster_state.held_canary):
-        return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
-    if cluster_state.is_idle and cluster_state.problem is None and cluster_state.unrotated_repositories:
-        return "Backups need an operator:", "a repository was not rotated after the rollback"
+    if cluster_state.is_idle and cluster_state.problem is None and (leftover := _describe_leftover(cluster_state)):
+        return leftover
     canary = cluster_state.waiting_canary or ""
     is_worst = cluster_state.problem not in {ClusterProblem.SILENT, ClusterProblem.RED} and {
         *cluster_state.down_nodes
@@ -53,6 +52,15 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
         if cluster_state.problem is not None and cluster_state.phase is not Phase.FAILED
         else _describe_progress(cluster_state, may_act)
     )
+
+
+def _describe_leftover(cluster_state: ClusterState) -> tuple[str, str] | None:
+    """Describe what an ended task has left for an operator."""
+    if held := cluster_state.held_canary:
+        return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
+    if cluster_state.unrotated_repositories:
+        return "Backups need an operator:", "a repository was not rotated after the rollback"
+    return ("Needs an operator:", describe_breakages(cluster_state.breakages)) if cluster_state.breakages else None
 
 
 def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:

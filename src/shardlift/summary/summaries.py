@@ -4,11 +4,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED, format_actor
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.polling.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditFilter, AuditRow
 from shardlift.summary.aftermath import add_aftermath
+from shardlift.summary.breakages import add_breakage_steps
 from shardlift.summary.canary_summary import describe_canary_problem, describe_held_canary
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import (
@@ -28,12 +30,17 @@ from shardlift.summary.policies import add_idle_policies, add_policy_steps
 from shardlift.summary.rebuild_summary import add_rebuild
 from shardlift.summary.recovery_options import describe_point_of_no_return
 from shardlift.summary.rollback_data import list_rollback_options
-from shardlift.summary.state_loader import add_policy_findings, attach_recovery_task, find_target_image
+from shardlift.summary.state_loader import (
+    add_policy_findings,
+    attach_recovery_task,
+    find_target_image,
+    load_cluster_state,
+)
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
 from shardlift.summary.unrotated import add_rotation_step
-from shardlift.summary.whole_upgrade import load_whole_upgrade
-from shardlift.summary.wording import join_text
+from shardlift.summary.whole_upgrade import load_restore_points, load_whole_upgrade
+from shardlift.summary.wording import format_count, join_text, text
 
 _RECORDS_MAX = 200
 
@@ -53,6 +60,7 @@ async def summarize_cluster(
         else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
     summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
+    summary = add_breakage_steps(summary, cluster_state)
     summary = add_leftover_settings_step(summary, cluster_state)
     summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
     summary = _add_rebuild(service, summary, cluster_state, may_act=may_act)
@@ -77,6 +85,7 @@ async def summarize_task_or_upgrade_path(
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
     if not cluster_state.superseded:
         summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
+        summary = add_breakage_steps(summary, cluster_state)
     summary = add_idle_policies(add_leftover_settings_step(summary, cluster_state), cluster_state)
     if cluster_state.can_approve:
         summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
@@ -152,6 +161,24 @@ async def _select_summary(
     if phase is Phase.APPROVAL and (logins := format_login_test_reminder(task, "on the canary before you approve it")):
         return replace(summary, detail=join_text((summary.detail, logins)))
     return summary
+
+
+async def describe_last_way_back(service: Service, upgrade: Task) -> str:
+    """Return a warning if finalizing the upgrade may delete its last way back, or an empty string."""
+    cluster = await service.load_cluster(upgrade.cluster_id)
+    state = await load_cluster_state(service, cluster, upgrade, wait_for_reading=True)
+    points = await load_restore_points(service, state, upgrade)
+    point = next((point for point in reversed(points) if not point.is_before_rebuild), None)
+    if point is None or (point.snapshots and point.is_verified and point.missing == 0):
+        return ""
+    if not point.snapshots:
+        return text("The rollback data is the last way back: {} can restore no snapshot.", str(point.version))
+    if point.missing:
+        indices = format_count(point.missing, "index", "indices")
+        return text("The rollback data is the last way back for {} that no snapshot has.", indices)
+    return text(
+        "The rollback data may be the last way back: Shardlift could not check {}.", format_names(point.snapshots)
+    )
 
 
 async def summarize_task_offline(service: Service, cluster: Cluster, task: Task) -> Summary:

@@ -57,6 +57,12 @@ async def load_whole_path(service: Service, state: ClusterState, path: UpgradePa
     return await _load_upgrade(service, state, paths, path, path.task_id)
 
 
+async def load_restore_points(service: Service, state: ClusterState, upgrade: Task) -> Sequence[RestorePoint]:
+    """Return the ways back from one upgrade task, in any state of the cluster."""
+    whole = await _load_upgrade(service, state, (), None, upgrade.id)
+    return whole.restore_points if whole else ()
+
+
 async def _load_upgrade(
     service: Service, state: ClusterState, paths: Sequence[UpgradePath], path: UpgradePath | None, task_id: str | None
 ) -> WholeUpgrade | None:

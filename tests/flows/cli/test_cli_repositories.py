@@ -79,3 +79,18 @@ def test_each_snapshot_of_a_large_repository_costs_an_upgrade_only_its_name(shar
 
     per_snapshot = (count_snapshot_bytes("large", 1100) - count_snapshot_bytes("small", 100)) / 1000
     assert per_snapshot < 2000, "a single listing with a snapshot's 200 index names has more bytes than that"
+
+
+def test_restore_refuses_an_ambiguous_name_and_prints_the_listed_ids(shardlift, nodes) -> None:
+    nodes.repositories = {"staging": [make_entry("daily")], "production": [make_entry("daily") | {"uuid": "other"}]}
+    nodes.read_only_repositories = {"production"}
+    code, _, err = shardlift("snapshot", "restore", "prod", "daily")
+    listed = shardlift("snapshot", "list", "prod", "--json")[1]["snapshots"]
+    assert code == 3
+    assert [f"{entry['snapshot_id']} is in repository {entry['repository']}" in err for entry in listed] == [True, True]
+
+
+def test_restore_stores_no_repository(shardlift, nodes) -> None:
+    nodes.repositories = {"staging": [], "production": [make_entry("daily")]}
+    shardlift("snapshot", "restore", "prod", "daily", "--repository", "production")
+    assert "--repository NAME" in shardlift("snapshot", "create", "prod")[2]

@@ -5,6 +5,8 @@ import pytest
 from shardlift.model import Policy, Strategy, SubStep, TaskStatus
 from shardlift.model.requests import RestartRequest
 from shardlift.simulator.reverting_driver import RevertingDriver
+from shardlift.summary.data import SummaryState
+from shardlift.summary.state_loader import load_cluster_state
 from tests.support.clusters.worlds import NEW, OLD
 
 VIRTUAL_TIME = True
@@ -85,3 +87,18 @@ async def test_unit_that_fails_to_start_is_named(lab, hosts):
     ended = await lab.run_tasks()
     assert ended.status is TaskStatus.SUCCESS
     assert f"{UNIT} on {ended.total[0]} failed to start again" in ended.fail_message
+
+
+@pytest.mark.slow
+async def test_unit_that_fails_to_start_needs_an_operator_until_it_runs(lab, hosts):
+    async def load_state():
+        await lab.clock.sleep(60)
+        return (await load_cluster_state(lab.service, await lab.reload_cluster())).state
+
+    hosts.is_broken = True
+    await restart(lab)
+    ended = await lab.run_tasks()
+    assert ended.broken == (f"{UNIT} on {ended.total[0]} failed to start again",)
+    assert await load_state() is SummaryState.NEEDS_OPERATOR
+    hosts.stopped.clear()
+    assert await load_state() is not SummaryState.NEEDS_OPERATOR

@@ -61,7 +61,7 @@ async def scene_backups(stage: SceneContext) -> None:
     new, old = snapshots["a-new"], snapshots["z-old"]
     assert (len(snapshots), new.is_own) == (2, stage.facts.is_at_least("7.3.0"))
     assert await stage.reader.fetch_snapshots("missing", ["a-new"]) == {}
-    assert await stage.reader.list_policy_repositories() == frozenset()
+    assert await stage.reader.list_policy_repositories() == {}
     assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
     assert new.shards == len(new.indices or ()) + 1
     assert (_filter_user_indices(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
@@ -71,6 +71,24 @@ async def scene_backups(stage: SceneContext) -> None:
     for name in ("a-new", "a-new", "z-old"):
         await stage.upgrader.delete_snapshot("own", name)
     assert await admin.list_snapshots("own") == ()
+
+
+async def scene_repository_storage(stage: SceneContext) -> None:
+    """Read where repositories may be and how full the disks are, and clean up a repository."""
+    roots, disks = await stage.reader.fetch_repository_roots(), await stage.reader.fetch_data_disks()
+    assert stage.facts.repositories in roots[stage.a].roots
+    assert roots[stage.a].home
+    (disk,) = disks[stage.a]
+    assert 0 < disk.available_bytes < disk.total_bytes
+
+    await stage.create_index("books", {}, pages=1)
+    await stage.admin.add_repository("tidy", {"location": f"{stage.facts.repositories}/tidy"})
+    await stage.upgrader.take_snapshot("tidy", "kept", "books")
+    await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
+    await stage.reader.require_readable_snapshot("tidy", "kept")
+    if stage.facts.is_at_least("7.4.0"):
+        await stage.upgrader.clean_up_repository("tidy")
+    assert [snapshot.name for snapshot in await stage.reader.list_snapshots("tidy")] == ["kept"]
 
 
 def _mark_as_scheduled(stage: SceneContext) -> dict[str, object]:

@@ -66,6 +66,7 @@ _ROUTES = {
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks
         POST /groups/checks; POST /groups/{operation_id}; POST /jobs/{operation_id}/abort
         POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules
+        POST A/tasks/{task_id}/finalize/checks
         POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",
     "roll back an upgrade": """
         POST A/tasks/{task_id}/rollback; POST A/tasks/{task_id}/rollback/checks

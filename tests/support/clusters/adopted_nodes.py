@@ -39,6 +39,7 @@ class AdoptableCluster:
         self._names: dict[str, str] = {}
         self.version = "8.19.0"
         self.repositories: dict[str, list[dict[str, object]]] = {}
+        self.read_only_repositories: set[str] = set()
 
     @property
     def url(self) -> str:
@@ -79,7 +80,10 @@ class AdoptableCluster:
         self.requested_paths.append(path)
         _, _, repository, *name = path.partition("?")[0].split("/")
         if not name:
-            return {name: {"type": "s3"} for name in self.repositories}
+            return {
+                name: {"type": "s3", "settings": {"readonly": str(name in self.read_only_repositories).lower()}}
+                for name in self.repositories
+            }
         if name == ["_verify"]:
             return {"nodes": {f"id-{at}": {"name": member} for at, member in enumerate(self.members)}}
         if method == "PUT":

@@ -3,6 +3,7 @@
 import json
 import os
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from shardlift.engine.roles import build_role
@@ -130,16 +131,20 @@ def define_idle_service(name: str, *lines: str) -> str:
     return f"  {name}:\n" + "".join(f"    {entry}\n" for entry in entries)
 
 
-def start_opensearch(project: SampleProject, data: str, more: str = "") -> None:
+def start_opensearch(
+    project: SampleProject, data: str, more: str = "", settings: Mapping[str, str] | None = None
+) -> None:
     """Start one unnamed OpenSearch node with TLS and users.
 
     `data`: the volume name `data`, or a directory such as `./data`.
     """
     for version in (OLD, NEW):
         images.build_engine(project.docker, f"opensearch:{version}")
-    settings = "".join(f"{name}: {json.dumps(value)}\n" for name, value in _SECURITY_PLUGIN.items())
+    lines = "".join(
+        f"{name}: {json.dumps(value)}\n" for name, value in {**_SECURITY_PLUGIN, **(settings or {})}.items()
+    )
     project.write({name: json.dumps(content) for name, content in build_security_config().items()})
-    project.write({"opensearch.yml": settings, ".env": f"# Not in Git\r\nVERSION={OLD}\r\nPASSWORD={SECRET}\r\n"})
+    project.write({"opensearch.yml": lines, ".env": f"# Not in Git\r\nVERSION={OLD}\r\nPASSWORD={SECRET}\r\n"})
     (project.directory / ".env").chmod(0o640)
     _start_with_tls(project, _SECURED_OPENSEARCH.replace("MORE", more), data)
 

@@ -13,10 +13,12 @@ from shardlift.model import (
     ObservedHealth,
     ObservedHost,
     ObservedPlugin,
+    ObservedSnapshot,
     ObservedTemplate,
     Readiness,
     Rehearsal,
     RollbackData,
+    SnapshotState,
     Strategy,
     TaskKind,
     Version,
@@ -29,7 +31,9 @@ from shardlift.model.held_canary import HeldCanary
 from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.lifecycle import PolicyError, PolicyStatus
+from shardlift.model.observation import Disk
 from shardlift.model.readiness import DataMount
+from shardlift.model.repository_storage import Place, RepositoryStorage, Volatility
 from shardlift.planning.lifecycle_work import ILM_PIN
 from shardlift.planning.rules.rule_input import RuleInput, predicts_harm
 from tests.support.clusters.observations import (
@@ -58,6 +62,8 @@ ON_NEW = replace(CLUSTER, nodes=tuple(replace(node, image_id=NEW.id) for node in
 LAST_ON_NEW = replace(CLUSTER, nodes=(*CLUSTER.nodes[:2], replace(CLUSTER.nodes[2], image_id=NEW.id)))
 IN_PLACE = Strategy.IN_PLACE
 # Rule ID -> an input for which this is the only admission rule that blocks
+IN_PRIVATE_TMP = Place("/tmp/backups", Disk(2**40, 2**39), volatility=Volatility.PROCESS, remedy="move it")
+
 BLOCKS: dict[str, RuleInput] = {
     "target_differs": make_rule_input(cluster=ON_NEW),
     "version_hop_allowed": make_rule_input(nodes=tuple(make_observed_node(name, "2.18.0") for name in NAMES)),
@@ -141,6 +147,9 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "empty_disk_room": make_rule_input(new_hosts={NAMES[1]: NewHost("spare", "10.0.0.2", "10.0.0.9", free_bytes=1)}),
     "no_running_snapshot": make_rule_input(running_snapshots=None),
+    "repositories_survive": make_rule_input(
+        repository_storage={"backups": RepositoryStorage({NAMES[0]: IN_PRIVATE_TMP})}
+    ),
     "snapshot_possible": make_rule_input(repository="missing"),
     "no_running_work": make_rule_input(running_operations=("indices:data/write/reindex (task x:7)",)),
     "cluster_writable": make_rule_input(settings=ClusterSettings({"cluster.blocks.read_only": "true"})),
@@ -205,6 +214,9 @@ BLOCKS: dict[str, RuleInput] = {
 # Rule ID -> an input for which a warning from this rule is the only finding
 WARNS: dict[str, RuleInput] = {
     "dead_node_is_down": make_rule_input(IN_PLACE, discards_data=True, selected_nodes=frozenset(NAMES[:1])),
+    "snapshots_stay_readable": make_rule_input(
+        snapshots=(ObservedSnapshot("old", SnapshotState.SUCCESS, None, None, None, 1, 0, "7.10.2"),)
+    ),
     "no_pinned_indices": make_rule_input(delayed_indices={"books": ILM_PIN}),
     "no_failed_policies": make_rule_input(policies=PolicyStatus(errors=(PolicyError("books", "rollover"),))),
     "policies_keep_running": make_rule_input(policies=PolicyStatus(uses_ism=True)),

@@ -52,7 +52,7 @@ ENGINE_SPECIFIC = {
         *("restores.build_explain_policies_call", "restores.parse_explained_steps"),
         *("index_roles.ROLES", "index_roles.parse_index_roles", "cluster_objects.build_move_to_step_call"),
         *("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors"),
-        "snapshots.SLM_POLICIES",
+        "snapshot_policies.SLM_POLICIES",
         *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
         "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
     },
@@ -76,7 +76,7 @@ ENGINE_SPECIFIC = {
         ),
         *("authentication.build_security_config_call", "authentication.parse_domains", "authentication._parse_type"),
         *("authentication._select_enabled_domains", "authentication._iter_ldap_group_lookup_tags"),
-        *("snapshots.SM_POLICIES", "snapshots.parse_sm_repositories"),
+        *("snapshot_policies.SM_POLICIES", "snapshot_policies.parse_sm_repositories"),
         *("ism.ISM_POLICIES", "ism.parse_policies", "cluster_objects.parse_sm_policies", *ISM_CLASSES),
     },
 }

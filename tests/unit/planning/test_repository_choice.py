@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.engine.snapshot_policies import mark_remote_stores, parse_slm_repositories, parse_sm_repositories
 from shardlift.engine.snapshots import parse_repositories
 from shardlift.model import ADOPTED, ObservedRepository, Severity
 from shardlift.model.snapshot import CREATE_SNAPSHOT
@@ -14,7 +15,7 @@ from shardlift.planning.plan.planner import build_draft_plan
 from shardlift.planning.repositories import choose_repository
 from shardlift.planning.rules.fresh_snapshot import plan_snapshot, snapshot_possible
 from shardlift.planning.rules.readiness import find_known_issues
-from tests.support.clusters.observations import CLUSTER, make_rule_input
+from tests.support.clusters.observations import CLUSTER, make_observed_node, make_rule_input
 from tests.support.planning.default_settings import make_hop_input
 
 PROD = replace(CLUSTER, name="prod", driver=ADOPTED)
@@ -108,3 +109,47 @@ def test_new_s3_sdk_is_a_known_issue(source: str, target: str, storage: str, *, 
 def test_snapshots_of_a_source_only_repository_are_no_backups() -> None:
     (repository,) = parse_repositories({"archive": {"type": "source"}})
     assert not SnapshotMarks().holds_backups(repository)
+
+
+@pytest.mark.parametrize("writer", [Writer.NOBODY, Writer.THIS_CLUSTER, Writer.OTHER_TOOL])
+def test_repository_of_a_narrow_policy_is_not_chosen(writer: Writer) -> None:
+    export = make_repository("partner", writer, has_policy=True, is_for_some_indices=True)
+    assert choose(export) is None
+    assert choose(export, make_repository("cron")) is None
+
+
+def test_narrow_policy_does_not_hide_a_complete_one() -> None:
+    export = make_repository("partner", has_policy=True, is_for_some_indices=True)
+    assert choose(export, make_repository("nightly", has_policy=True)) == "nightly"
+
+
+@pytest.mark.parametrize(
+    ("indices", "saves_all"),
+    [
+        (None, True),
+        ("*", True),
+        (["*", "-.*"], True),
+        ("*,-.opendistro_security", True),
+        ("_all", True),
+        ("catalog-*", False),
+        (["logs-*", "books"], False),
+        ("*,-logs-*", False),
+        ("*,-.ds-logs-*", False),
+        ("-*", False),
+    ],
+)
+def test_policy_is_evidence_only_if_it_saves_all_indices(indices, *, saves_all: bool) -> None:
+    config = {} if indices is None else {"indices": indices}
+    slm = {"nightly": {"policy": {"repository": "s3", "config": config}}}
+    sm = {"enabled": True, "creation": {"schedule": {}}, "snapshot_config": {"repository": "s3", **config}}
+    assert parse_slm_repositories({"metadata": {"snapshot_lifecycle": {"policies": slm}}}) == {"s3": saves_all}
+    assert parse_sm_repositories({"policies": [{"sm_policy": sm}]}) == {"s3": saves_all}
+
+
+def test_repository_of_a_remote_store_is_never_chosen() -> None:
+    node = replace(
+        make_observed_node(CLUSTER.nodes[0].name), attributes={"remote_store.segment.repository": "segments"}
+    )
+    repositories = mark_remote_stores([make_repository("segments", Writer.NOBODY)], [node])
+    assert choose(*repositories) is None
+    assert choose(*repositories, requested="segments") is None

@@ -25,7 +25,15 @@ Interface = Mapping[str, Any]
 # The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
 BREAKS: dict[str, str] = {}
 # The permitted breaks that change no name, each with the tests of its new behavior.
-CHANGED_BEHAVIOR: dict[str, str] = {}
+CHANGED_BEHAVIOR = {
+    "The host agent and the server must be updated": "tests/unit/hosts/test_agent_compatibility.py",
+    "A snapshot must fit": "tests/flows/snapshots/test_snapshot_space.py",
+    "A task does not destroy a repository": "tests/real/compose/test_repositories.py",
+    "A narrow policy does not choose the repository": "tests/unit/planning/test_repository_choice.py",
+    "Fewer upgrades are exempt from the snapshot": "tests/flows/snapshots/test_snapshot_exemptions.py",
+    "A broken repository or service exits with code 1": "tests/flows/cli/test_broken_repositories.py",
+    "A restore guesses no source, and stores no repository": "tests/flows/cli/test_cli_repositories.py",
+}
 
 
 class PersistentSession(Session):

@@ -64,6 +64,7 @@ STORED = (
     entities.SimNode,
     entities.SimShardRecovery,
     entities.SimReindexTask,
+    entities.SimRepository,
     entities.SimSnapshotIndex,
 )
 

@@ -25,6 +25,7 @@ SCHEMAS = {
     "3c2dd91d": "0025",
     "eb35e7c6": "0028",
     "7dba942f": "0030",
+    "fe41c21f": "0036",
 }
 
 
@@ -45,7 +46,7 @@ def test_every_schema_with_manual_steps_gets_the_warning() -> None:
     with capture_logs() as logs:
         for revision in revisions:
             schema.warn_about_development_build(revision)
-    assert "0030" in revisions
+    assert "0036" in revisions
     assert list_reported_schemas(logs) == revisions
 
 
@@ -63,7 +64,7 @@ def test_restored_backup_refers_to_steps(shardlift, fast_home: Path, tmp_path: P
     assert (code, list_reported_schemas(err)) == (0, ["0023"])
 
 
-@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0030", ["0030"]), ("0031", [])])
+@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0036", ["0036"]), ("0037", [])])
 def test_postgresql_migration_refers_to_steps_once(revision: str | None, expected: list[str]) -> None:
     url = get_shared_server().create_database("template0")
     if revision:

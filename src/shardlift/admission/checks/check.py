@@ -15,6 +15,7 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.index_files import add_missing_files
 from shardlift.execution.preparation import add_discovery_configs, fetch_host_reports
+from shardlift.execution.repository_storage import add_repository_storage
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts, Provisioner, RollbackDriver
 from shardlift.messages.remedy import advise
@@ -178,6 +179,9 @@ async def _observe_and_plan(
         if not rule_input.defers_host_checks and not intent.policy.is_operator_managed:
             rule_input = await add_discovery_configs(hosts, rule_input)
             rule_input = await add_missing_files(hosts, rule_input, intent.policy)
+        if not rule_input.defers_host_checks:
+            examined = None if intent.policy.is_operator_managed else hosts
+            rule_input = await add_repository_storage(engine, examined, rule_input)
         rule_input = await add_deprecation_logs(hosts, rule_input, image)
         rule_input = replace(
             rule_input, rollback_data_problems=await _find_rollback_data_problems(hosts, rule_input, intent)

@@ -17,7 +17,7 @@ from shardlift.cli.display.announcements import (
 from shardlift.cli.display.check import describe_hop_rebuilds
 from shardlift.cli.display.hold import can_hold, hold_for_warnings
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.outcome import CommandResult, report_breakages
 from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.display.summary import add_summary
@@ -141,7 +141,9 @@ def _watch_group(session: Session, group: api.GroupDocument, last: str, *, as_js
         _print_group(group, has_succeeded=group["status"] == UpgradePathStatus.SUCCESS)
     if unfinished is not None and unfinished.left_early:
         return replace(unfinished, document=group)
-    return CommandResult(0 if group["status"] == UpgradePathStatus.SUCCESS else 1, group)
+    if group["status"] != UpgradePathStatus.SUCCESS:
+        return CommandResult(1, group)
+    return CommandResult(report_breakages(client, [member["cluster_id"] for member in group["clusters"]]), group)
 
 
 def _print_group(group: api.GroupDocument | api.GroupCheckDocument, *, has_succeeded: bool = False) -> None:

@@ -11,7 +11,7 @@ from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.outcome import CommandResult, report_breakages
 from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
@@ -65,7 +65,8 @@ def _attach_to_or_start_upgrade(
     if not running and not needed:
         if not as_json:
             _print_already_upgraded(states)
-        return CommandResult(0, {"changed": False, "status": TaskStatus.SUCCESS})
+        code = report_breakages(session.get_client(), [ref for ref, _ in states])
+        return CommandResult(code, {"changed": False, "status": TaskStatus.SUCCESS})
     if running and needed and not watch:
         raise BusyError(
             f"{running[0][1]['name']} is still being upgraded, and {format_names(needed)} must wait for that",

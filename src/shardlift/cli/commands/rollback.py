@@ -2,11 +2,14 @@
 
 from typing import TYPE_CHECKING
 
+import typer
+
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_json, print_notice
-from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
+from shardlift.cli.display.prompts import confirm_by_typing_name, is_interactive, require_terminal
+from shardlift.errors import UsageError
 from shardlift.messages.formatting import format_release, format_size, format_timestamp
 from shardlift.messages.quoting import command
 
@@ -43,8 +46,13 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
-    """Delete an upgrade's rollback data and print the result."""
-    result = session.get_client().post("tasks", ref, "finalize")
+    """Delete an upgrade's rollback data and print the result. If that is the last way back, a terminal asks first."""
+    client = session.get_client()
+    if warning := client.post("tasks", ref, "finalize", "checks")["last_way_back"]:
+        OutputBuffer(make_stderr_console()).add_headline("warn", warning).print()
+        if is_interactive() and not as_json and not typer.confirm("Delete it?", default=False, err=True):
+            raise UsageError("nothing was changed", remedy="finalize the upgrade once you trust the new version")
+    result = client.post("tasks", ref, "finalize")
     if as_json:
         print_json(result)
         return

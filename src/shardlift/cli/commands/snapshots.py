@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from shardlift.cli.connection.client import Document, NativeApiClient
-from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import (
     INTERRUPTED,
@@ -67,7 +67,9 @@ def create(
     """
     client = get_api_client(context)
     started = start_snapshot(client, cluster, name, description=description, indices=indices, repository=repository)
-    snapshot = started if no_wait else wait_for_snapshot(client, cluster, started)
+    snapshot = started
+    if not (no_wait and get_cli_session(context).has_server()):  # otherwise, only this process can watch the disks
+        snapshot = wait_for_snapshot(client, cluster, started, only_watch=no_wait)
     if as_json:
         print_json(snapshot)
     else:
@@ -133,7 +135,7 @@ def restore(
     feature_states: Annotated[str, typer.Option(help="Elasticsearch feature states to replace, such as kibana.")] = "",
     repository: Annotated[
         str,
-        typer.Option(metavar="NAME", help="Repository for the safety snapshot and later ones, if that is ambiguous."),
+        typer.Option(metavar="NAME", help="Where the safety snapshot goes, if that is ambiguous. Not the source."),
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Replace without prompting for confirmation.")] = False,
     no_wait: Annotated[

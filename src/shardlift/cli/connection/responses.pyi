@@ -383,6 +383,8 @@ class SnapshotDocument(TypedDict):
     name: str
     repository: str
     state: str
+    unreadable: bool
+    needs_watch: bool
     description: str
     automatic: bool
     archive: str
@@ -653,6 +655,12 @@ class FinalizeAnswer(TypedDict):
     kept: KeptDocument
     left: list[str]
 
+class FinalizeCheck(TypedDict):
+    cluster_id: str
+    cluster_name: str
+    kept: KeptDocument
+    last_way_back: str
+
 class FindingDocument(TypedDict):
     rule: str
     severity: Literal["block", "warn"]
@@ -870,6 +878,7 @@ class TaskDocument(TypedDict):
     stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
+    broken: list[str]
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -978,6 +987,7 @@ class AbortedTaskDocument(TypedDict):
     stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
+    broken: list[str]
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -1146,6 +1156,7 @@ class ListedTask(TypedDict):
     stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
+    broken: list[str]
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -1235,6 +1246,7 @@ class StartedTaskDocument(TypedDict):
     stage_results: list[StageDocument]
     ignored_rules: list[str]
     has_unrotated_repositories: bool
+    broken: list[str]
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -1264,6 +1276,7 @@ class Status(TypedDict):
     facts: list[FactDocument]
     nodes: list[NodeLineDocument]
     interrupted: bool
+    broken: list[str]
 
 class TaskPage(TypedDict):
     total: int
@@ -1848,6 +1861,18 @@ class Post(Protocol):
         body: Mapping[str, object] | None = None,
         **query: object,
     ) -> FinalizeAnswer: ...
+    @overload
+    def __call__(
+        self,
+        segment1: Literal["tasks"],
+        segment2: str,
+        segment3: Literal["finalize"],
+        segment4: Literal["checks"],
+        /,
+        *,
+        body: Mapping[str, object] | None = None,
+        **query: object,
+    ) -> FinalizeCheck: ...
     @overload
     def __call__(
         self,

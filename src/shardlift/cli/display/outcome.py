@@ -1,11 +1,12 @@
 """The result of watching a task or an upgrade path."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from shardlift.cli.connection.client import Document
-from shardlift.cli.display.output import print_json
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.display.output import print_json, print_notice
+from shardlift.messages.quoting import command
 
 TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_moved", "eta_s", "blocked_by", "steps")
 """The documented fields of `upgrade --json` and `task watch --json`."""
@@ -38,3 +39,13 @@ def add_task_fields(document: Mapping[str, Any], task: Mapping[str, Any] | None)
     These fields are part of the documented JSON output, so they are set to None if there is no task.
     """
     return dict(document) | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}
+
+
+def report_breakages(client: NativeApiClient, clusters: Iterable[str]) -> int:
+    """Print what tasks have left broken in these clusters, and return the exit code of a successful upgrade."""
+    statuses = [client.get("clusters", cluster, "status") for cluster in clusters]
+    for status in statuses:
+        if status["broken"]:
+            show = command("shardlift status {}", status["name"])
+            print_notice(f"{status['name']} needs an operator: {'; '.join(status['broken'])}; see `{show}`")
+    return int(any(status["broken"] for status in statuses))

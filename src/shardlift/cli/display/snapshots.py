@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import print_notice
-from shardlift.errors import NotFoundError
+from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.formatting import pluralize
-from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.quoting import command, quote_name, request
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
 
@@ -41,20 +41,20 @@ def start_snapshot(
     return snapshot
 
 
-def wait_for_snapshot(client: NativeApiClient, cluster: str, snapshot: api.SnapshotDocument) -> api.SnapshotDocument:
-    """Return the snapshot once it has ended."""
+def wait_for_snapshot(
+    client: NativeApiClient, cluster: str, snapshot: api.SnapshotDocument, *, only_watch: bool = False
+) -> api.SnapshotDocument:
+    """Return the snapshot once it has ended, or with `only_watch` once it can no longer fill a data disk."""
     skipped = snapshot.get("skipped")
     pause_s = _POLL_INTERVAL_FIRST_S
-    while snapshot["state"] == SnapshotState.RUNNING:  # the engine always finishes a snapshot
+    # The engine always finishes a snapshot.
+    while snapshot["state"] == SnapshotState.RUNNING and (snapshot["needs_watch"] or not only_watch):
         client.sleep(pause_s)
         pause_s = min(1.2 * pause_s, _POLL_INTERVAL_LAST_S)
         try:
             snapshot = client.get("clusters", cluster, "snapshots", snapshot["name"])
-        except NotFoundError:
-            raise NotFoundError(
-                f"another client deleted snapshot {snapshot['name']} meanwhile, or a canary's rejection canceled it",
-                remedy="take a new snapshot",
-            ) from None
+        except NotFoundError as error:  # it has failed, and is not an invalid argument
+            raise ShardliftError(error.message, remedy=error.remedy) from None
     if skipped:
         snapshot["skipped"] = skipped
     return snapshot
@@ -90,7 +90,8 @@ def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console:
             output.command(UPGRADE_DOCS)
     else:
         output.add_headline("trouble", f"The snapshot {name} is incomplete: {format_snapshot_state(snapshot)}.")
-        output.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
+        output.text("The field `failures` has the engine's cause for each shard:")
+        output.command(request("GET _snapshot/{}/{}", snapshot["repository"], name))
     output.print()
 
 
@@ -105,7 +106,7 @@ def needs_new_version(snapshot: api.SnapshotDocument) -> bool:
 
 def format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
     missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
-    label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
+    label = "unreadable" if snapshot["unreadable"] else _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
     label += ", unsafe after rollback" if snapshot["unsafe"] else ""
     label += ", archived" if snapshot["archive"] else ""
     label += f", needs {snapshot['required_version']}" if needs_new_version(snapshot) else ""

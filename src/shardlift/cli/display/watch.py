@@ -28,7 +28,7 @@ from shardlift.errors import ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskKind, TaskStatus, WaitAction, WaitKind
 from shardlift.model.stages import SNAPSHOT_STAGE
-from shardlift.model.wait import CanaryProblem
+from shardlift.model.wait import REPOSITORY_FAILURE, CanaryProblem
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -90,12 +90,14 @@ def follow_task(
         last = tracker = TaskTracker(client.get("tasks", recovery_id, summary=True))
     print_task_result(last)
     is_upgraded = (tracker.task["kind"], tracker.task["status"]) == (TaskKind.UPGRADING, TaskStatus.SUCCESS)
-    if is_upgraded and tracker.summary and tracker.summary["state"] in {"waiting", "needs_operator"}:
+    is_waiting = tracker.summary and tracker.summary["state"] in {"waiting", "needs_operator"}
+    if is_upgraded and is_waiting and not tracker.task["broken"]:
         follow_path = command("shardlift route watch {}", tracker.summarized_task["cluster_name"] or cluster_id)
         print_notice(
             "its upgrade path has more hops; " + format_watch_hint(session, follow_path, tracker.task["cluster_id"])
         )
-    is_done = tracker.task["status"] == TaskStatus.SUCCESS and not tracker.task["has_unrotated_repositories"]
+    has_harmed = tracker.task["has_unrotated_repositories"] or tracker.task["broken"]
+    is_done = tracker.task["status"] == TaskStatus.SUCCESS and not has_harmed
     return CommandResult(0 if is_done else 1, tracker.get_full_task())
 
 
@@ -111,8 +113,8 @@ def _is_last_hop(client: NativeApiClient, task: api.TaskDocument) -> bool:
 def report_operator_wait(session: Session, tracker: TaskTracker, document: Mapping[str, Any]) -> CommandResult:
     """Print what the task is waiting for, unless the log output already has it.
 
-    The command succeeds only at a wait that it has asked for: a canary that is up, or the work of `--by-hand`. The
-    task's own record is not enough, because no process may have been watching the canary.
+    The command succeeds only at a wait that it has asked for: a canary that is up and has broken no repository, or
+    the work of `--by-hand`. The task's own record is not enough, because no process may have been watching the canary.
     """
     status = session.get_client().get("tasks", tracker.task["task_id"], "status")
     problem = status["connection_problem"] or status["canary_problem"]
@@ -126,6 +128,9 @@ def report_operator_wait(session: Session, tracker: TaskTracker, document: Mappi
     elif not session.has_server():
         print_notice("no server is running, so add --watch to the next command")
     is_by_hand = tracker.operator_wait_kind == WaitKind.HOST and tracker.task["policy"]["by_hand"]
+    if is_canary and (waits := tracker.task["waits"]) and (failure := waits["evidence"].get(REPOSITORY_FAILURE)):
+        error = ShardliftError(str(failure))
+        return CommandResult(error.exit_code, document, left_early=True, error=error.as_dict())
     if is_by_hand or (is_canary and problem in {None, CanaryProblem.RESTARTED, CanaryProblem.REJOINED}):
         return CommandResult(0, document, left_early=True)
     error = ShardliftError(status["summary"]["sentence"])

@@ -12,7 +12,7 @@ from shardlift.cli.display.activities import HEARTBEAT_S
 from shardlift.cli.display.announcements import announce_stages, announce_task
 from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.outcome import CommandResult, report_breakages
 from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_notice
 from shardlift.cli.display.screen import (
     LiveDisplay,
@@ -93,7 +93,8 @@ def follow_upgrade_path(
             ("its upgrade path has more hops; " if has_succeeded else "")
             + format_watch_hint(session, watch_command, path["cluster_id"])
         )
-    return CommandResult(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
+    is_done = has_succeeded or path["status"] == UpgradePathStatus.SUCCESS
+    return CommandResult(report_breakages(client, [path["cluster_id"]]) if is_done else 1, path)
 
 
 def print_upgrade_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:

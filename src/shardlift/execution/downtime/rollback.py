@@ -49,6 +49,7 @@ def create_rollback_task(
         starts_first=upgrade.plan.starts_first,  # the rollback restores the settings that this order was planned for
         undoes=upgrade.id,
         automatic=automatic,
+        repositories=upgrade.plan.repositories,
     )
     return Task(
         id=str(uuid.uuid4()),

@@ -232,7 +232,8 @@ class FullRestartSteps:
         """Wait until no snapshot is running or due. Behind a load balancer, the clients are already cut off."""
         is_repair = any(node.repair for node in self._downtime.task.plan.nodes)
         await wait_for_running_snapshots(ctx, is_urgent=is_repair or ctx.cluster.traffic_hook is not None)
-        if not is_repair and await refresh_snapshot(ctx):
+        planned = self._downtime.task.plan.snapshot
+        if planned is not None and (planned.is_required or not is_repair) and await refresh_snapshot(ctx):
             await self._check_safety(ctx)
 
     async def _require_planned_versions(self, ctx: StepContext) -> None:

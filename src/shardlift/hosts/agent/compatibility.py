@@ -11,7 +11,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model.values.addresses import bracket_ipv6
 
 AGENT = "/usr/local/sbin/shardlift-host"
-PROTOCOL = 10
+PROTOCOL = 11
 
 
 def require_same_protocol(host: str, version: AgentResponse) -> None:

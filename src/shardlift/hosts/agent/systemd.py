@@ -22,6 +22,7 @@ from shardlift.hosts.agent.node import (
     make_running_version_args,
     parse_decimal,
 )
+from shardlift.hosts.agent.places import parse_places
 from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
 from shardlift.hosts.agent.report_parser import parse_installed_package, parse_report, parse_time_span
 from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableError
@@ -31,6 +32,7 @@ from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import Purpose
 from shardlift.model.observation import ServiceLocation
+from shardlift.model.repository_storage import Place
 from shardlift.releases.build_dates import parse_jar_build_date
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
@@ -43,7 +45,7 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
     repair spare_records deleted_files outside_files trust_store sandbox_files jvms deprecation_log
-    settings_guard package_tools dependents index_files main"""
+    settings_guard package_tools dependents index_files places main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
 
@@ -300,6 +302,9 @@ class HostAgent(MoveAgent):
 
     async def find_missing_files(self, unit: str, paths: Sequence[str]) -> tuple[str, ...]:
         return AgentResponse(await self._call("missing-files", unit, stdin=_join_lines(paths))).get_values("missing")
+
+    async def inspect_directories(self, unit: str, paths: Sequence[str]) -> dict[str, Place]:
+        return parse_places(AgentResponse(await self._call("places", unit, stdin=_join_lines(paths))), unit)
 
     async def find_service(self, unit: str) -> ServiceLocation:
         response = AgentResponse(await self._call("installed", unit))

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
 
 from shardlift.hosts.compose.container import Container, is_within_directory
-from shardlift.hosts.compose.container_files import check_node_files
+from shardlift.hosts.compose.container_files import check_node_files, list_changed_files
 from shardlift.hosts.compose.dashboards_checks import check_dashboards_files, check_dashboards_user
 from shardlift.hosts.compose.definitions import list_dependencies
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
@@ -16,6 +16,7 @@ from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.other_projects import check_other_projects
 from shardlift.hosts.compose.project import Sources, find_defining_file
+from shardlift.hosts.compose.repositories import find_repository_directories, name_copy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import check_sidecars
 from shardlift.hosts.compose.state import Upgrade
@@ -61,8 +62,10 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
             "scale it to 1",
         )
     container = (running or containers)[0]
-    lost = None if container.is_placeholder else await check_node_files(services, sources, node, container)
-    for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container, lost)):
+    changed = set() if container.is_placeholder else await list_changed_files(services, sources, container)
+    lost = await check_node_files(services, node, container, changed)
+    repositories = find_repository_directories(changed)
+    for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container, lost, repositories)):
         yield finding
     if container.is_placeholder:
         return
@@ -77,9 +80,8 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
             service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN
         )
     elif drift := await check_node_drift(services, sources, node, container, version):
-        yield (
-            _prepend_save_files_advice(drift) if lost or not all(map(container.find_mount, node.data_paths)) else drift
-        )
+        has_own_files = lost or repositories or not all(map(container.find_mount, node.data_paths))
+        yield _prepend_save_files_advice(drift) if has_own_files else drift
     async for finding in check_sidecars(services, sources, container):
         yield finding
 
@@ -121,25 +123,29 @@ def _copy_with_root_group(node: ComposeNode) -> ComposeNode:
     return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
 
-def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None) -> Iterator[Finding]:
-    """Yield findings for unmounted data paths and for mounts that contain the old version's programs.
+def _check_mounts(
+    node: ComposeNode, container: Container, lost: Finding | None, repositories: Sequence[str]
+) -> Iterator[Finding]:
+    """Yield findings for unmounted data and repositories, and for mounts that contain the old version's programs.
 
-    `lost` is the finding for other files that exist only in the container. The remedy for an unmounted data path also
-    saves those files, because its last step recreates the container and would delete them.
+    `lost` is the finding for other files that exist only in the container. One remedy saves everything, because its
+    last step recreates the container and would delete the rest.
     """
     paths = [path for path in node.data_paths if container.find_mount(path) is None]
-    if paths:
-        copies = [(path, f"./{node.service}-data{node.data_paths.index(path) or ''}") for path in paths]
+    outside = [root for root in repositories if not any(is_within_directory(root, path) for path in paths)]
+    copies = [(path, f"./{node.service}-data{node.data_paths.index(path) or ''}") for path in paths]
+    copies += [(root, name_copy(node.service, position)) for position, root in enumerate(outside)]
+    if copies:
+        subject = "the node's data" if paths else "a snapshot repository"
+        evidence = f"{', '.join(path for path, _ in copies)} is on neither a volume nor a bind mount"
         if lost is not None:
-            lost = replace(
-                lost, remedy="install any plugins in a Dockerfile, and follow the remedy for the node's data"
-            )
+            lost = replace(lost, remedy=f"install any plugins in a Dockerfile, and follow the remedy for {subject}")
             if container.find_mount(node.config) is None:
                 copies.append((node.config, f"./{node.service}-config"))
         yield make_blocker(
             node.service,
-            "the node's data is inside its container, and recreating the container deletes it",
-            f"{', '.join(paths)} is on neither a volume nor a bind mount",
+            f"{subject} is inside {'its' if paths else 'the'} container, and recreating the container deletes it",
+            evidence,
             advise_mount(container.name, *copies[0], node.user, also=copies[1:]),
         )
     if lost is not None:

@@ -19,11 +19,10 @@ _LIST_ABSENT = 'cd "$1" && shift && for file; do test -e "$file" || printf "%s\\
 
 
 async def check_node_files(
-    services: Services, sources: Sources, node: ComposeNode, container: Container
+    services: Services, node: ComposeNode, container: Container, changed: Collection[str]
 ) -> Finding | None:
     """Return a finding for certificates, word lists, plugins and keystore entries that a new container would lack."""
     plugins = f"{node.home}/plugins"
-    changed = await list_changed_files(services, sources, container)
     lost = {path for path in changed if path.startswith((f"{node.config}/", f"{plugins}/"))}
     lost -= await select_demo_files(services, node, container, lost)
     if container.environment.get("ES_LOG_STYLE") == "file":  # each start overwrites it

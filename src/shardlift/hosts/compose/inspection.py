@@ -16,6 +16,7 @@ from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal, NodeRehearsal
+from shardlift.hosts.compose.repositories import inspect_container_directories
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import (
     ENVIRONMENT,
@@ -48,6 +49,7 @@ from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag
+from shardlift.model.repository_storage import Place
 from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.engine_release import EngineRelease
@@ -67,6 +69,9 @@ class ComposeInspection(Hosts):
 
     async def find_missing_files(self, node: Node, paths: Sequence[str]) -> tuple[str, ...] | None:
         return await find_absent_files(self._services, self._get_compose_node(node), paths)
+
+    async def inspect_directories(self, node: Node, paths: Sequence[str]) -> Mapping[str, Place]:
+        return await inspect_container_directories(self._services, self._get_compose_node(node), paths)
 
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         raise DriverError(

@@ -3,9 +3,10 @@
 import asyncio
 import json
 import os
+import shutil
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -28,6 +29,8 @@ from shardlift.hosts.protocol import Backup, ConfigRestoreResult, EngineProcess,
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, NewHost, Node, ObservedPlugin, Version
 from shardlift.model.discovery import DISCOVERY_TYPE
+from shardlift.model.observation import Disk
+from shardlift.model.repository_storage import Place
 
 _STOP_TIMEOUT_S = 30
 _SETTINGS_FILES = {get_settings_filename(kind): kind for kind in EngineKind}
@@ -80,6 +83,10 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             return None
         engine = self._store.load_unpacked_image(image.id).path
         return (await LocalNodeAgent(LocalHost()).run_verb("brought", str(engine.absolute()))).parse_plugins()
+
+    async def inspect_directories(self, node: Node, paths: Sequence[str]) -> Mapping[str, Place]:
+        data = NodePaths.from_node(self._nodes, node).data
+        return await run_in_thread(lambda: {path: _inspect_directory(Path(path), data) for path in paths})
 
     # Node lifecycle
 
@@ -415,3 +422,10 @@ def _read_image_id(paths: NodePaths) -> str | None:
         return paths.engine.readlink().name
     except FileNotFoundError:
         return None
+
+
+def _inspect_directory(path: Path, data: Path) -> Place:
+    """Describe a directory by its nearest existing parent. Nothing here deletes it with a node."""
+    existing = next(parent for parent in (path, *path.parents) if parent.exists())
+    usage = shutil.disk_usage(existing)
+    return Place(str(path), Disk(usage.total, usage.free), existing.stat().st_dev == data.stat().st_dev)

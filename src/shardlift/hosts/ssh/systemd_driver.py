@@ -42,6 +42,7 @@ from shardlift.model import EngineKind, HostReport, Image, InstalledPackage, Nod
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import Purpose
 from shardlift.model.observation import ServiceLocation
+from shardlift.model.repository_storage import Place
 from shardlift.model.system_indices import StartupSettings
 from shardlift.releases.engine_release import EngineRelease
 from shardlift.timing.deadlines import Deadline
@@ -172,6 +173,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
     async def explain_exit(self, node: Node) -> str:
         return await self.get_agent(node).explain_exit(self.get_unit(node))
+
+    async def inspect_directories(self, node: Node, paths: Sequence[str]) -> Mapping[str, Place]:
+        return await self.get_host_agent(node.address).inspect_directories(self.get_unit(node), paths)
 
     async def find_missing_files(self, node: Node, paths: Sequence[str]) -> tuple[str, ...]:
         return await self.get_host_agent(node.address).find_missing_files(self.get_unit(node), paths)

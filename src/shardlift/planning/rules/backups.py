@@ -7,8 +7,10 @@ from datetime import timedelta
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import Finding, Observation, ObservedRepository, TaskKind
+from shardlift.model import EngineKind, Finding, Observation, ObservedRepository, TaskKind
 from shardlift.model.finding import FindingTag
+from shardlift.model.host_report import parse_version
+from shardlift.model.release_order import get_engine_of_version
 from shardlift.model.snapshot import CREATE_SNAPSHOT, RepositoryWriter
 from shardlift.planning.advice.remedy_requests import format_snapshot_request
 from shardlift.planning.repositories import (
@@ -20,10 +22,12 @@ from shardlift.planning.repositories import (
 )
 from shardlift.planning.rules.fresh_snapshot import plan_snapshot
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
-from shardlift.planning.rules.scope import RuleStage, rule
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 from shardlift.planning.snapshots import list_indices_with_too_new_backup
+from shardlift.releases.snapshot_formats import FIRST_TOLERANT, rejects_elasticsearch_snapshots
 
 _BACKUP_AGE_MAX = timedelta(days=2)
+_ELASTICSEARCH = EngineKind.ELASTICSEARCH
 
 
 def checks_backups_now(rule_input: RuleInput) -> bool:
@@ -188,6 +192,37 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
             reason="the account lacks the permissions for restores and rollbacks",
             evidence=f"missing: {format_names(missing)}",
             remedy=advise_upgrade_role(rule_input.cluster),
+        )
+
+
+def _breaks_listings(rule_input: RuleInput) -> bool:
+    return rejects_elasticsearch_snapshots(rule_input.image.version)
+
+
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=_breaks_listings)
+def snapshots_stay_readable(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns before OpenSearch 3.0 to 3.7 if a repository has a snapshot that Elasticsearch has taken.
+
+    `GET _snapshot/REPOSITORY/_all` and `_cat/snapshots` then fail for the whole repository. The snapshots stay intact,
+    and Shardlift can still list and delete them.
+    """
+    observation, cluster = rule_input.observation, rule_input.cluster
+    versions = {snapshot.name: parse_version(snapshot.version) for snapshot in observation.snapshots}
+    old = [name for name, version in versions.items() if version and get_engine_of_version(version) is _ELASTICSEARCH]
+    evidence = [f"Elasticsearch has taken {format_names([*map(quote_name, old)])}"] if old else []
+    if cluster.engine is _ELASTICSEARCH and plan_snapshot(rule_input):
+        evidence.append("this upgrade starts with a snapshot on Elasticsearch")
+    if evidence:
+        deletion = advise(
+            "once you no longer need a way back to Elasticsearch, delete its snapshots with "
+            "`shardlift snapshot delete {} NAME`",
+            cluster.name or "CLUSTER",
+        )
+        yield warns(
+            reason=f"OpenSearch {rule_input.image.version} cannot list a repository with a snapshot by Elasticsearch",
+            evidence="; ".join(evidence) + ". GET _snapshot/REPOSITORY/_all and _cat/snapshots will fail",
+            remedy=advise("upgrade to OpenSearch {} or later instead; or, {}", str(FIRST_TOLERANT), deletion),
+            afterward=deletion,
         )
 
 

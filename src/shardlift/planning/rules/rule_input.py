@@ -24,6 +24,7 @@ from shardlift.model import (
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag, FindingTopic, Prediction, Timing
+from shardlift.model.repository_storage import RepositoryStorage
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.allocation import limits
 
@@ -60,6 +61,7 @@ class RuleInput(RuleOptions):
     `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
     `discovery`: the settings for each node's next start, if they were read from its host.
     `missing_files`: the files of analyzers that each examined host lacks.
+    `repository_storage`: the file system repositories by name, once the hosts may be queried.
     `runs_script`: whether the operator's script runs while a node is stopped.
     `deprecation_logs`: the logs by node name, if they were read.
     `new_hosts`: the host to which each node moves.
@@ -94,6 +96,7 @@ class RuleInput(RuleOptions):
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     discovery: Mapping[str, DiscoveryConfig] = field(default_factory=dict)
     missing_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    repository_storage: Mapping[str, RepositoryStorage] = field(default_factory=dict)
     runs_script: bool = False
     deprecation_logs: Mapping[str, DeprecationLog] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)

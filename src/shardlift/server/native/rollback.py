@@ -14,6 +14,7 @@ from shardlift.server.native.schemas.clusters import KeptDocument
 from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.tasks.rollback import RollbackService
 from shardlift.summary.rollback_data import describe_rollback_losses
+from shardlift.summary.summaries import describe_last_way_back
 
 router = APIRouter(prefix="/api/v1/tasks/{task_id}", tags=["native"])
 
@@ -37,6 +38,12 @@ class RollbackCheck(KeptAnswer):
     """A preview of a rollback, including the data that would be lost."""
 
     losses: list[Text] = Field(description="What it loses, in human-readable sentences")
+
+
+class FinalizeCheck(KeptAnswer):
+    """A preview of a finalization."""
+
+    last_way_back: Text = Field(description="A warning unless snapshots can replace the rollback data; otherwise empty")
 
 
 class FinalizeAnswer(KeptAnswer):
@@ -83,6 +90,16 @@ async def rollback(caller: CallerDep, task: TaskDep) -> TaskDocument:
         )
     rollback_task = await caller.service.rollbacks.rollback(task, rehearse=body.rehearse is not False)
     return TaskDocument.from_task(rollback_task, caller.clock.now())
+
+
+@router.post("/finalize/checks", summary="Whether finalizing deletes the last way back")
+@authorize_as(RollbackService.finalize)
+async def check_finalize(caller: CallerDep, task: TaskDep) -> FinalizeCheck:
+    """Report whether a snapshot can still undo the upgrade once its rollback data is deleted. Changes nothing."""
+    rollback_data = await caller.service.rollbacks.load_rollback_data(task)
+    cluster = await caller.service.load_cluster(task.cluster_id)
+    warning = await describe_last_way_back(caller.service, await caller.service.load_task(rollback_data.task_id))
+    return FinalizeCheck(cluster_id=cluster.id, cluster_name=cluster.name, kept=rollback_data, last_way_back=warning)
 
 
 @router.post("/finalize", summary="Deletes the rollback data")

@@ -80,6 +80,7 @@ class Status(ProblemFields):
     facts: list[FactDocument] = Field(description="Health, clients and task, if known")
     nodes: list[NodeLineDocument] = Field(description="The cluster's nodes, and then its other members")
     interrupted: bool = Field(default=False, description=INTERRUPTED_DESCRIPTION)
+    broken: list[Text] = Field(default=[], description="What its tasks have left broken, and does not work yet")
 
 
 @router.get("/status", summary="Status of all clusters")
@@ -126,7 +127,7 @@ def _build_cluster_line(cluster_state: ClusterState) -> ClusterLine:
 @router.get("/clusters/{cluster}/status", summary="Status of a cluster and its nodes")
 @authorize_as(Permission.READ)
 async def status_of_cluster(caller: ClusterDep) -> Status:
-    """Return the status of a cluster and its nodes. Queries only the cluster, not its hosts."""
+    """Return the status of a cluster and its nodes. Queries a host only about a unit that a task has left stopped."""
     state = await state_loader.load_cluster_state(
         caller.service, caller.cluster, fresh_s=_MAX_AGE_S, wait_for_reading=True
     )
@@ -173,6 +174,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
         facts=[FactDocument.model_validate(fact) for fact in all_facts],
         nodes=[NodeLineDocument.model_validate(node) for node in nodes],
         interrupted=state.is_interrupted,
+        broken=[breakage.problem for breakage in cluster.breakages],
         connection_problem=state.reading.connection_problem,
         unresponsive_nodes=list(state.unresponsive_nodes),
         canary_problem=state.canary_problem,

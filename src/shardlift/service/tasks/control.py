@@ -23,6 +23,7 @@ from shardlift.store.jobs import JobStore
 from shardlift.store.rejection import release_held_canary
 from shardlift.store.store import Store, set_policy
 from shardlift.timing.clock import Clock
+lazy from shardlift.snapshots.service import SnapshotService
 
 
 class TaskControl:
@@ -38,7 +39,10 @@ class TaskControl:
         project_max: int,
         backend: ClusterBackend,
         create_claim: Callable[[Cluster], ClusterClaim],
+        *,
+        get_snapshots: Callable[[], SnapshotService],
     ) -> None:
+        self._get_snapshots = get_snapshots
         self._create_claim = create_claim
         self._store = store
         self._clock = clock
@@ -66,7 +70,7 @@ class TaskControl:
         """
         cluster = await self._store.load_cluster(task.cluster_id)
         if is_canary_held(cluster, task):
-            await require_fresh_snapshot(self._store, self._backend, self._clock, cluster, task)
+            await require_fresh_snapshot(self._store, self._get_snapshots(), cluster, task)
             if await release_held_canary(self._store.database, task):
                 return
         if task.approved and task.status is not TaskStatus.RUNNING:

@@ -14,6 +14,7 @@
 #     changed-files UNIT                    what differs from the release, also outside the engine's home; for an archive,
 #                                           standard input lists the original files
 #     missing-files UNIT                    which of the files on standard input the engine cannot read
+#     places UNIT                           the file systems of the directories on standard input, and of the data paths
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     stage-trust-store UNIT                if the JDK's trust store was changed, stage the original, or name the package that has it
@@ -83,7 +84,7 @@
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=10 # see compatibility.py
+PROTOCOL=11 # see compatibility.py
 running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages

@@ -18,7 +18,7 @@ main() {
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
     last-start | deprecation-log | sandbox-room | restorable | diagnose) count $# 1 && valid_unit "$1" ;;
-    changed-files | stage-trust-store | stage-units | dependents | start-dependents | missing-files) count $# 1 && valid_unit "$1" ;;
+    changed-files | stage-trust-store | stage-units | dependents | start-dependents | missing-files | places) count $# 1 && valid_unit "$1" ;;
     variable) count $# 2 && valid_unit "$1" && valid_variable "$2" ;;
     index-states) count $# 2 && valid_unit "$1" && valid_count SKIP "$2" ;;
     sandbox-start)
@@ -63,6 +63,7 @@ main() {
     dependents) report_dependents ;;
     start-dependents) start_dependents ;;
     missing-files) report_missing_files ;;
+    places) report_places ;;
     changed-files) report_changed_files ;;
     stage-trust-store) stage_original_store ;;
     stage-default) stage_default_file ;;

@@ -2,7 +2,7 @@
 
 PROPERTIES=ActiveState,ControlGroup,DropInPaths,Environment,EnvironmentFiles,ExecMainStartTimestamp,ExecStart,FragmentPath,Group,Job
 PROPERTIES=$PROPERTIES,LoadState,MainPID,NeedDaemonReload,Result,TimeoutStartUSec,UnitFileState,User
-PROPERTIES=$PROPERTIES,ExecMainCode,ExecMainStatus,InactiveExitTimestamp,NRestarts
+PROPERTIES=$PROPERTIES,ExecMainCode,ExecMainStatus,InactiveExitTimestamp,NRestarts,PrivateTmp
 
 look() { seen=$(systemctl show -p $PROPERTIES -- "$unit") || fail "systemd does not report the state of $unit" "run: systemctl status $unit"; }
 

@@ -129,6 +129,10 @@ class SnapshotDocument(Document):
     name: str = make_nested_field("observed.name", "Its name in the repository")
     repository: str = make_nested_field("observed.repository", "The repository that has it")
     state: str = make_nested_field("observed.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
+    unreadable: bool = make_nested_field(
+        "observed.is_unreadable", "Whether it is FAILED only because this cluster cannot read it; see `errors`"
+    )
+    needs_watch: bool = Field(description="Whether it could fill a data disk, so that Shardlift may cancel it")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
     archive: str = Field(description="The read-only repository that has held it since a rollback; otherwise empty")

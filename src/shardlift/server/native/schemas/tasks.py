@@ -196,6 +196,9 @@ class TaskHead(Document):
     has_unrotated_repositories: bool = Field(
         default=False, description="Whether this rollback has left a snapshot repository that needs an operator"
     )
+    broken: list[Text] = Field(
+        default=[], description="The repositories and dependent units that worked before it, but not at its end"
+    )
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it is waiting between two nodes, and what to do; otherwise null")
     hold_until: Timestamp | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")

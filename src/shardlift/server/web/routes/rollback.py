@@ -17,6 +17,7 @@ from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_ch
 from shardlift.service.tasks.rollback import RollbackService
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.rollback_data import describe_rollback_losses
+from shardlift.summary.summaries import describe_last_way_back
 
 router = APIRouter()
 
@@ -77,6 +78,7 @@ async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Fo
     """Render the confirmation page. Raises RefusedError, with the reason, if there is no rollback data."""
     rollback_data = await visit.service.rollbacks.load_rollback_data(task)
     cluster = await visit.service.load_cluster(task.cluster_id)
+    upgrade = await visit.load_task(rollback_data.task_id)
     return form.render_page(
         visit,
         "rollback_data.html",
@@ -87,6 +89,7 @@ async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Fo
         over_ssh=visit.service.backend.get_cluster_driver(cluster).inspects,
         rollback_data=rollback_data,
         old_release=format_release(rollback_data.release),
-        login_reminder=format_login_test_reminder(await visit.load_task(rollback_data.task_id), "first"),
+        login_reminder=format_login_test_reminder(upgrade, "first"),
+        last_way_back=await describe_last_way_back(visit.service, upgrade) if action == "finalize" else "",
         losses=describe_rollback_losses(rollback_data, visit.service.clock.now()),
     )
