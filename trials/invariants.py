@@ -19,7 +19,7 @@ from shardlift.simulator.world import SimWorld
 from trials.canaries import CanaryInvariant
 from trials.process import SimulatedProcess
 from trials.redundancy import MoveInvariant
-from trials.snapshot_ledger import FreshSnapshotInvariant, SnapshotLedger
+from trials.snapshot_ledger import FreshSnapshotInvariant, RepositoryInvariant, SnapshotLedger
 from trials.virtual_time import VirtualClock
 
 # For this long after a fault, the cluster may still report its previous state.
@@ -67,12 +67,14 @@ class Invariants:
     moves: MoveInvariant = field(init=False)
     canary: CanaryInvariant = field(init=False)
     snapshots: FreshSnapshotInvariant = field(init=False)
+    repository: RepositoryInvariant = field(init=False)
     _reader: sqlite3.Connection | None = None
 
     def __post_init__(self) -> None:
         self.moves = MoveInvariant(self.world, self.report_violation)
         self.canary = CanaryInvariant(self.world, self.report_violation)
         self.snapshots = FreshSnapshotInvariant(SnapshotLedger(self.world), self.report_violation)
+        self.repository = RepositoryInvariant(self.world, self.report_violation)
 
     def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
@@ -136,6 +138,7 @@ class Invariants:
             self.snapshots.record_stop()
         self.canary.check()
         self.snapshots.check()
+        self.repository.record_side_effect(call, where)
         if _starts_moves(call, where):
             self.moves.check_started_moves()
 
@@ -220,6 +223,7 @@ class Invariants:
         self.moves.check_running_moves()
         self.canary.check()
         self.snapshots.check()
+        self.repository.check()
 
     # Final checks
 

@@ -19,6 +19,7 @@ from trials.rebuilds.scenario import FIRST_REBUILD_SEED, generate_rebuild_scenar
 from trials.rebuilds.trial import RebuildTrial
 from trials.recovery.scenario import generate_recovery_scenario, is_recovery_seed
 from trials.recovery.trial import RecoveryTrial
+from trials.repositories import FIRST_REPOSITORY_SEED, RepositoryTrial
 from trials.restores.trial import FIRST_RESTORE_SEED, RestoreTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
 from trials.scenario import generate_scenario, has_only_returning_node
@@ -55,7 +56,9 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
 
 def _create_trial(seed: int, home: Path, template: Path) -> Trial:
     trial: Trial
-    if seed >= FIRST_RESTORE_SEED:
+    if seed >= FIRST_REPOSITORY_SEED:
+        trial = RepositoryTrial(seed, home, template)
+    elif seed >= FIRST_RESTORE_SEED:
         trial = RestoreTrial(seed, home, template)
     elif seed >= FIRST_WAY_BACK_SEED:
         trial = WayBackTrial(seed, home, template)

@@ -75,14 +75,18 @@ class FreshSnapshotInvariant:
     is_waived: bool = False
     _old: Release | None = None
     _due_s: float = 0.0
+    _repaired: frozenset[str] = frozenset()
 
     def record_plan(self, plan: Plan) -> None:
-        """Start watching, unless the task saves rollback data, repairs a node, or finishes a partial upgrade."""
+        """Start watching, unless the task saves rollback data, or the new version already has the master or a shard."""
         world = self.ledger.world
         nodes = [node for node in world.nodes.values() if not node.extra]
-        is_mixed = len({node.release for node in nodes if node.up}) > 1
-        is_exempt = plan.keeps or any(node.repair for node in plan.nodes) or len(plan.nodes) < len(nodes) or is_mixed
-        self._old, self._due_s = None if is_exempt else min(node.release for node in nodes), world.now_s
+        old = min(node.release for node in nodes)
+        upgraded = {node.name for node in nodes if node.release > old}
+        is_too_late = world.elected in upgraded or any(map(world.get_allocated_copies, upgraded))
+        repaired = frozenset(node.name for node in plan.nodes if node.repair)
+        is_exempt = plan.keeps or is_too_late or len(repaired) == len(plan.nodes)
+        self._old, self._due_s, self._repaired = None if is_exempt else old, world.now_s, repaired
 
     def record_decision(self) -> None:
         """Require a snapshot that is fresh now, because the operator approves the canary."""
@@ -101,6 +105,36 @@ class FreshSnapshotInvariant:
         if (node := next((name for name in newer if world.get_allocated_copies(name)), None)) is None:
             return
         self._old = None
+        if node in self._repaired:  # a repair needs no snapshot, and afterward the old version can restore no new one
+            return
         starts = (entry.started_s for entry in self.ledger.list_complete().values() if entry.written_by <= old)
         if not self.is_waived and not any(self._due_s - at_s < _FRESH_S + _STOP_DELAY_S for at_s in starts):
             self.report_violation(f"a shard reaches the new version on {node} without a fresh snapshot")
+
+
+@dataclass(slots=True)
+class RepositoryInvariant:
+    """Checks that no snapshot of Shardlift's crosses a high watermark, and that no task destroys the repository.
+
+    `is_unwatched`: Shardlift could not watch the disk during the running snapshot, because its process had died.
+    """
+
+    world: SimWorld
+    report_violation: Callable[[str], None]
+    is_unwatched: bool = False
+    _existing: frozenset[str] = frozenset()
+
+    def check(self) -> None:
+        world, repository = self.world, self.world.repository
+        if not world.snapshotting:
+            self.is_unwatched = False
+        elif (node := world.nodes.get(repository.node)) and not self.is_unwatched:
+            used, limit = world.get_used_bytes(node), node.disk_bytes * world.effective_settings.high_percent / 100
+            if used > limit >= used - repository.measure_used_bytes(world.now_s):
+                self.report_violation(f"a snapshot fills the disk of {node.name} beyond the high watermark")
+
+    def record_side_effect(self, call: str, where: str) -> None:
+        """Only a request to the engine may delete a snapshot."""
+        before, self._existing = self._existing, frozenset(self.world.snapshots)
+        if call.startswith("host.") and (lost := before - self._existing):
+            self.report_violation(f"{call} on {where} destroys the snapshots {', '.join(sorted(lost))}")

@@ -180,6 +180,7 @@ class Trial:
         while True:  # canceled when the trial ends
             await process.dead.wait()
             self.kills += 1
+            self.invariants.repository.is_unwatched = True
             self.invariants.log_event(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
             await self.clock.sleep(self.rng.uniform(*_RESTART_DELAY_S) + self.restart_delay_s)
             process = self.spawn(reap=True)
