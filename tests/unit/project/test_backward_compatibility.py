@@ -33,6 +33,8 @@ CHANGED_BEHAVIOR = {
     "Fewer upgrades are exempt from the snapshot": "tests/flows/snapshots/test_snapshot_exemptions.py",
     "A broken repository or service exits with code 1": "tests/flows/cli/test_broken_repositories.py",
     "A restore guesses no source, and stores no repository": "tests/flows/cli/test_cli_repositories.py",
+    "An ISM policy that may be hidden counts as unknown": "tests/unit/restores/test_restored_policies.py",
+    "Only the owner sees the output of hooks, host commands and scripts": "tests/flows/server/test_secret_arguments.py",
 }
 
 
