@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from shardlift.engine.calls import Call, Effect
 from shardlift.engine.transport import Json
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.model.reindexing import CountProbe, DocumentKey, FieldGroup, IndexedValues, ValueCount, WordProbe
 
 _EXTRA_TIMEOUT_S = 120.0  # a random sample visits every document
 # The field's own format would hide a date that it has misread. Unlike the built-in formats, this one prints any year.
@@ -40,10 +40,39 @@ def build_values_call(index: str, documents: Sequence[DocumentKey], group: Field
     return _make_search(index, {"size": group.hits_max, "query": selection, **values})
 
 
-def build_field_count_call(index: str, field: str, nested_path: str | None) -> Call:
-    exists = {"exists": {"field": field}}
-    query = exists if nested_path is None else {"nested": {"path": nested_path, "query": exists}}
-    return _make_search(index, {"size": 0, "track_total_hits": True, "query": query})
+def build_value_counts_call(index: str, probes: Sequence[CountProbe]) -> Call:
+    """Build the search for all probes. A cluster can forbid nested queries, but not nested aggregations."""
+    aggregations = {str(number): _make_count_aggregation(probe) for number, probe in enumerate(probes)}
+    body: dict[str, object] = {"size": 0, "aggs": aggregations}
+    if all(probe.nested_path is None for probe in probes):  # the search then skips the documents without these fields
+        body["query"] = {"bool": {"should": [_make_presence_query(probe) for probe in probes]}}
+    return _make_search(index, body)
+
+
+def _make_count_aggregation(probe: CountProbe) -> dict[str, object]:
+    parts: dict[str, object] = {"values": {"value_count": {"field": probe.field}}} if probe.counts_values else {}
+    present = {"filter": _make_presence_query(probe), "aggs": parts}
+    if probe.nested_path is not None:
+        return {"nested": {"path": probe.nested_path}, "aggs": {"present": present}}
+    return present | {"aggs": parts | {"example": {"top_hits": {"size": 1, "_source": False}}}}
+
+
+def _make_presence_query(probe: CountProbe) -> dict[str, object]:
+    if probe.longer_than is None:
+        return {"exists": {"field": probe.field}}
+    return {"regexp": {probe.field: f".{{{probe.longer_than + 1},}}"}}
+
+
+def parse_value_counts(response: Json) -> list[ValueCount]:
+    aggregations = response["aggregations"]
+    return [_parse_value_count(aggregations[name]) for name in sorted(aggregations, key=int)]
+
+
+def _parse_value_count(bucket: Json) -> ValueCount:
+    bucket = bucket.get("present", bucket)
+    values = bucket["values"]["value"] if "values" in bucket else 0
+    hits = bucket["example"]["hits"]["hits"] if "example" in bucket else ()
+    return ValueCount(bucket["doc_count"], values, parse_document_key(hits[0]) if hits else None)
 
 
 def build_word_counts_call(index: str, documents: Sequence[DocumentKey], probes: Sequence[WordProbe]) -> Call:

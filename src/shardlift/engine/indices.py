@@ -22,7 +22,15 @@ from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Ver
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.model.reindexing import (
+    HITS_MAX,
+    CountProbe,
+    DocumentKey,
+    FieldGroup,
+    IndexedValues,
+    ValueCount,
+    WordProbe,
+)
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
@@ -172,9 +180,9 @@ class RestIndices:
         response = await self._transport.request(indexed_values.build_values_call(name, documents, group))
         return indexed_values.parse_indexed_values(response, group)
 
-    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:
-        response = await self._transport.request(indexed_values.build_field_count_call(name, field, nested_path))
-        return int(response["hits"]["total"]["value"])
+    async def count_values(self, name: str, probes: Sequence[CountProbe]) -> list[ValueCount]:
+        response = await self._transport.request(indexed_values.build_value_counts_call(name, probes))
+        return indexed_values.parse_value_counts(response)
 
     async def fetch_read_filters(self) -> ReadFilters:
         return await detect_read_filters(self._transport)

@@ -34,7 +34,15 @@ from shardlift.model.ism import IsmResumption, IsmState
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.observation import Disk, Members
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.model.reindexing import (
+    HITS_MAX,
+    CountProbe,
+    DocumentKey,
+    FieldGroup,
+    IndexedValues,
+    ValueCount,
+    WordProbe,
+)
 from shardlift.model.repository_storage import RepositoryRoots
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.snapshot import RunningSnapshot
@@ -118,8 +126,8 @@ class IndicesApi(Protocol):
         A document has no values if it has more nested documents than the group's limit.
         """
 
-    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:
-        """Count the documents that have an indexed value in the field."""
+    async def count_values(self, name: str, probes: Sequence[CountProbe]) -> list[ValueCount]:
+        """Return what each probe finds in the whole index."""
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""

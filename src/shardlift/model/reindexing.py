@@ -85,6 +85,27 @@ class WordProbe(NamedTuple):
     words: tuple[str, ...]
 
 
+class CountProbe(NamedTuple):
+    """A search of a whole index for the documents that have a value in a field.
+
+    `counts_values`: also count the field's doc values, of which a document can have several.
+    `longer_than`: only a keyword with more characters counts.
+    """
+
+    field: str
+    nested_path: str | None = None
+    counts_values: bool = False
+    longer_than: int | None = None
+
+
+class ValueCount(NamedTuple):
+    """The result of a `CountProbe`. `example` is one of the documents, unless they are nested."""
+
+    documents: int = 0
+    values: int = 0
+    example: DocumentKey | None = None
+
+
 IndexedValues = Mapping[DocumentKey, Mapping[str, frozenset[str]]]
 """The values of each field of each document, as text."""
 

@@ -1,6 +1,9 @@
-"""Compares the indexed values of an index and its copy, as `planning.reindex.indexed_fields` describes."""
+"""Compares the indexed values of an index and its copy.
 
-from collections.abc import Sequence
+It reads those of a sample (`planning.reindex.indexed_fields`), and counts all (`planning.reindex.value_counts`).
+"""
+
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import batched
 
@@ -10,7 +13,7 @@ from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import IndexBody
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import CountProbe, DocumentKey, FieldGroup, IndexedValues, ValueCount
 from shardlift.planning.reindex.indexed_fields import (
     IndexedField,
     get_sample_size,
@@ -19,6 +22,7 @@ from shardlift.planning.reindex.indexed_fields import (
     list_indexed_fields,
     plan_word_probes,
 )
+from shardlift.planning.reindex.value_counts import batch_probes, describe_loss, plan_count_probes, plan_length_probes
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.source_checks import get_batch_size
 
@@ -29,14 +33,7 @@ _PROBES_PER_SEARCH = 200
 async def require_same_values(requests: RebuildRequests, old: IndexBody, new: str, size_bytes: int | None) -> None:
     """Raise RefusedError if the copy lacks an indexed value of the original. Both must be refreshed and unchanging."""
     fields = list_indexed_fields(old.mappings)
-    try:
-        difference = await _find_difference(requests, old, new, fields, size_bytes)
-    except EngineError as error:
-        if _EXPENSIVE_QUERIES not in error.message:
-            raise
-        # The cluster forbids nested queries, also for its clients.
-        root_fields = [field for field in fields if field.nested_path is None]
-        difference = await _find_difference(requests, old, new, root_fields, size_bytes)
+    difference = await _find_difference(requests, old, new, fields, size_bytes) if fields else None
     if difference is not None:
         raise RefusedError(
             f"the copy of {old.name} has indexed different values: {difference}; {old.name} was not deleted",
@@ -50,14 +47,76 @@ async def require_same_values(requests: RebuildRequests, old: IndexBody, new: st
 async def _find_difference(
     requests: RebuildRequests, old: IndexBody, new: str, fields: Sequence[IndexedField], size_bytes: int | None
 ) -> str | None:
-    if not fields:
-        return None
-    sample = await requests.retry(lambda: requests.indices.sample_documents(old.name, get_sample_size(old)))
-    return (
-        await _compare_sample(requests, old, new, fields, sample)
-        or await _find_lost_words(requests, old.name, new, fields, sample, size_bytes=size_bytes)
-        or await _find_ignored_dates(requests, old.name, new, fields)
-    )
+    sample_size = get_sample_size(old)
+    sample = await requests.retry(lambda: requests.indices.sample_documents(old.name, sample_size))
+    # The sample comes first, because it waits for a lagging replica, which the counts would take for a loss.
+    if difference := await _compare_documents(requests, old, new, fields, sample, size_bytes=size_bytes):
+        return difference
+    original = await _count_values(requests, old.name, plan_count_probes(fields))
+    if difference := await _compare_counts(requests, old.name, new, fields, original):
+        return difference
+    # A random sample misses the rare fields, whose values a `copy_to` may have added to a common one.
+    examples = sorted({count.example for count in original.values() if count.example}.difference(sample))
+    for batch in batched(examples, sample_size, strict=False):
+        if difference := await _compare_documents(requests, old, new, fields, batch, size_bytes=size_bytes):
+            return difference
+    return None
+
+
+async def _count_values(
+    requests: RebuildRequests, index: str, probes: Sequence[CountProbe]
+) -> dict[CountProbe, ValueCount]:
+    documents = await requests.retry(lambda: requests.indices.count(index)) if probes else 0
+    counts = []
+    for batch in batch_probes(probes, documents):
+        counts += await requests.retry(partial(requests.indices.count_values, index, batch))
+    return dict(zip(probes, counts, strict=True))
+
+
+async def _compare_counts(
+    requests: RebuildRequests,
+    old: str,
+    new: str,
+    fields: Sequence[IndexedField],
+    original: Mapping[CountProbe, ValueCount],
+) -> str | None:
+    copy = await _count_values(requests, new, [probe for probe, count in original.items() if count.documents])
+    if loss := _find_loss(original, copy):
+        return loss
+    gained = {probe.field for probe, count in copy.items() if count.values > original[probe].values}
+    probes = plan_length_probes(fields, gained)
+    try:
+        return _find_loss(await _count_values(requests, old, probes), await _count_values(requests, new, probes))
+    except EngineError as error:
+        if _EXPENSIVE_QUERIES not in error.message:
+            raise
+        return None  # the cluster forbids regular expressions
+
+
+def _find_loss(original: Mapping[CountProbe, ValueCount], copy: Mapping[CountProbe, ValueCount]) -> str | None:
+    return next(filter(None, (describe_loss(probe, original[probe], count) for probe, count in copy.items())), None)
+
+
+async def _compare_documents(
+    requests: RebuildRequests,
+    old: IndexBody,
+    new: str,
+    fields: Sequence[IndexedField],
+    sample: Sequence[DocumentKey],
+    *,
+    size_bytes: int | None,
+) -> str | None:
+    async def compare(selected: Sequence[IndexedField]) -> str | None:
+        difference = await _compare_sample(requests, old, new, selected, sample)
+        return difference or await _find_lost_words(requests, old.name, new, selected, sample, size_bytes=size_bytes)
+
+    try:
+        return await compare(fields)
+    except EngineError as error:
+        if _EXPENSIVE_QUERIES not in error.message:
+            raise
+        # The cluster forbids nested queries, also for its clients.
+        return await compare([field for field in fields if field.nested_path is None])
 
 
 async def _compare_sample(
@@ -114,21 +173,3 @@ async def _fetch_values(
         if missing := [document for document in sample if document not in found]:
             raise EngineError(f"a search of {name} does not find the document {quote_name(missing[0].id)}")
     return {document: original[document] for document in sample}, copy
-
-
-async def _find_ignored_dates(
-    requests: RebuildRequests, old: str, new: str, fields: Sequence[IndexedField]
-) -> str | None:
-    """Look for dates that `ignore_malformed` has dropped from the copy. They may be too rare for the sample."""
-
-    async def count(index: str, field: str, nested_path: str | None = None) -> int:
-        return await requests.retry(lambda: requests.indices.count_with_field(index, field, nested_path))
-
-    dates = [field for field in fields if field.is_searchable_date]
-    if not dates or not await count(new, "_ignored"):
-        return None
-    for field in dates:
-        expected = await count(old, field.name, field.nested_path)
-        if expected and (copied := await count(new, field.name, field.nested_path)) < expected:
-            return f"{quote_name(field.name)} has a date in {pluralize(copied, 'document')} instead of {expected}"
-    return None

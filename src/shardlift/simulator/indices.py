@@ -10,7 +10,16 @@ from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Ver
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import FLOOD_BLOCK, HITS_MAX, DocumentKey, FieldGroup, IndexedValues, WordProbe
+from shardlift.model.reindexing import (
+    FLOOD_BLOCK,
+    HITS_MAX,
+    CountProbe,
+    DocumentKey,
+    FieldGroup,
+    IndexedValues,
+    ValueCount,
+    WordProbe,
+)
 from shardlift.simulator import lifecycle, reindexing
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimIndex
@@ -142,10 +151,10 @@ class SimIndices:
             _get_index(world, name)
             return {document: {} for document in documents}
 
-    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:  # noqa: ARG002
-        async with self._calls.read("count_with_field", name) as world:
+    async def count_values(self, name: str, probes: Sequence[CountProbe]) -> list[ValueCount]:
+        async with self._calls.read("count_values", name) as world:
             _get_index(world, name)
-            return 0
+            return [ValueCount()] * len(probes)
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return no filters, because the engines' security features are not simulated."""

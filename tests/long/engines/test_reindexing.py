@@ -11,13 +11,9 @@ import pytest
 
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.clients import open_engine
-from shardlift.engine.protocol import Engine
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.execution.changes import ChangeSender
 from shardlift.model import Rebuild
-from shardlift.reindex.copier import ProgressCallback
-from shardlift.reindex.rebuilder import IndexRebuilder
-from tests.support.clusters.rebuilds import OWNER
+from tests.support.clusters.rebuilds import create_real_rebuilder
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
 from tests.support.engine.modules import prepare_images_with_reindex
@@ -50,23 +46,6 @@ async def create_books_index(client: ClusterClient) -> None:
         assert not outcome.body["errors"]
 
 
-class UnstoredChanges:
-    """Stands in for the database, which only a later process would read."""
-
-    async def add(self, _change: object) -> str:
-        return ""
-
-    async def remove(self, _change_id: str) -> None:
-        pass
-
-    async def find(self, _subject: str) -> dict:
-        return {}
-
-
-def create_rebuilder(engine: Engine, report: ProgressCallback) -> IndexRebuilder:
-    return IndexRebuilder(ChangeSender(engine, UnstoredChanges()), OWNER, report)
-
-
 def get_minimal_images(_home: Path) -> Path:
     """Return the directory of the images that lack the reindex module."""
     return get_shared_images_dir()
@@ -92,7 +71,7 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         rebuild = Rebuild("books", "rebuilt-7-books")
         await interrupt_rebuild(real, client, rebuild)
         counts: list[tuple[int, int]] = []
-        await create_rebuilder(real.engine, lambda *now: counts.append(now)).rebuild_index(rebuild)
+        await create_real_rebuilder(real.engine, lambda *now: counts.append(now)).rebuild_index(rebuild)
         copied_here = bool(real.engine.indices._reindexers)
         assert copied_here is (images_at is get_minimal_images), "the engine copies the documents itself if it can"
         assert counts[-1] == (DOCUMENTS, DOCUMENTS)
@@ -119,7 +98,7 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
     ):
         await create_books_index(client)
         rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
-        work = create_rebuilder(real.engine, lambda _, total: started.set() if total else None)
+        work = create_real_rebuilder(real.engine, lambda _, total: started.set() if total else None)
         await send_request(client, "PUT", f"/{rebuild.new}")
         with pytest.raises(RefusedError) as name_conflict:
             await work.rebuild_index(rebuild)
@@ -139,7 +118,7 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
         await send_request(client, *extract_remedy_request(leftover_block.value.remedy))
         await send_request(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
 
-        await create_rebuilder(real.engine, lambda *_: None).rebuild_index(rebuild)
+        await create_real_rebuilder(real.engine, lambda *_: None).rebuild_index(rebuild)
         assert (await send_request(client, "GET", f"/{rebuild.new}/_count"))["count"] == DOCUMENTS + 1
 
 
@@ -158,7 +137,7 @@ async def interrupt_rebuild(real: LocalEngineCluster, client: ClusterClient, reb
     """Start a throttled rebuild, cancel it, and assert that the index is unchanged."""
     engine = open_engine(real.nodes)
     started = asyncio.Event()
-    work = create_rebuilder(engine, lambda _, total: started.set() if total else None)
+    work = create_real_rebuilder(engine, lambda _, total: started.set() if total else None)
     work.copier.rate = 50
     working = asyncio.create_task(work.rebuild_index(rebuild))
     await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)

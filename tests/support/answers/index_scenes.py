@@ -12,7 +12,7 @@ from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.model.reindexing import DocumentKey, WordProbe
+from shardlift.model.reindexing import CountProbe, DocumentKey, ValueCount, WordProbe
 from shardlift.planning.reindex.index_conversion import (
     INSPECTED_MAPPING_PATHS,
     iter_unconvertible_parts,
@@ -139,7 +139,7 @@ async def scene_rebuild_surroundings(stage: SceneContext) -> None:
 
 
 async def scene_indexed_values(stage: SceneContext) -> None:
-    """Read doc values, the years of a date range, nested documents, and the number of ignored values."""
+    """Read doc values, the years of a date range, nested documents, and the numbers of values."""
     if not stage.facts.is_at_least("7.0.0"):
         return
     indices = stage.admin.indices
@@ -175,8 +175,14 @@ async def scene_indexed_values(stage: SceneContext) -> None:
         "2": {"day": {"+52671-12-25T12:26:40.000000000Z"}},
         "3": {},
     }
-    counted = (("_ignored", None), ("day", None), ("loans.due", "loans"))
-    assert [await indices.count_with_field("books", *field) for field in counted] == [1, 2, 2]
+    counted = [
+        CountProbe("day", counts_values=True),
+        CountProbe("loans.due", "loans", counts_values=True),
+        CountProbe("loans.period", "loans"),
+    ]
+    assert [count[:2] for count in await indices.count_values("books", counted)] == [(2, 2), (6, 6), (3, 0)]
+    lengths = [CountProbe("title.raw", longer_than=length) for length in (3, 4)]
+    assert await indices.count_values("books", lengths) == [ValueCount(1, 0, DocumentKey("1")), ValueCount()]
     probes = [WordProbe("title", None, ("Emma", "Dune")), WordProbe("title", None, ("Dune",))]
     assert await indices.count_word_matches("books", sample, probes) == [1, 0]
 

@@ -1,7 +1,7 @@
-"""Index rebuilds on a simulated cluster, without a job."""
+"""Index rebuilds without a job, mostly on a simulated cluster."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -10,6 +10,7 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.model import IndexBody, Rebuild, Version
 from shardlift.model.reindexing import BLOCK_RECORD
 from shardlift.planning.reindex.marker import RebuildOwner
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.store.pending_changes import PendingChanges
 from tests.support.clusters.worlds import Crash, SimulationLab
@@ -28,6 +29,23 @@ def create_rebuilder(
     engine = engine or lab.service.backend.open_engine(lab.cluster)
     changes = ChangeSender(engine, PendingChanges(lab.service.store.database, lab.cluster.id), check_lease)
     return IndexRebuilder(changes, OWNER, lambda _copied, _total: None)
+
+
+class _UnstoredChanges:
+    """Stands in for the database, which only a later process would read."""
+
+    async def add(self, _change: object) -> str:
+        return ""
+
+    async def remove(self, _change_id: str) -> None:
+        pass
+
+    async def find(self, _subject: str) -> dict[str, Any]:
+        return {}
+
+
+def create_real_rebuilder(engine: Engine, report: ProgressCallback = lambda _copied, _total: None) -> IndexRebuilder:
+    return IndexRebuilder(ChangeSender(engine, cast("PendingChanges", _UnstoredChanges())), OWNER, report)
 
 
 def fail_before(lab: SimulationLab, call: str, error: BaseException) -> None:

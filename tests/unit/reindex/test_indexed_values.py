@@ -1,6 +1,6 @@
 """Tests that a copy replaces an index only if it has indexed the same values.
 
-long/engines/test_rebuilt_dates.py uses real nodes.
+long/engines/test_rebuilt_dates.py and test_rebuilt_values.py use real nodes.
 """
 
 from dataclasses import dataclass, field
@@ -10,6 +10,7 @@ import pytest
 
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import EngineKind, Rebuild, Version
+from shardlift.model.reindexing import ValueCount
 from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.rebuilds import convert_to_earlier_release, create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
@@ -32,14 +33,15 @@ FIELDS = {
 class IndicesWithValues:
     """The simulated index API, in which the last sampled document has the given `values`, by index and field.
 
-    `counts`: the number of documents with a value, by index and field.
+    `counts`, `long_values`: what a search for any value finds, and one for long keywords, by index and field.
     `source`, `words`: the text of every document, and the words that a search of each text field finds.
     `lagging_reads`: how many searches of the copy still find nothing.
     """
 
     real: Any
     values: dict[tuple[str, str], set[str]] = field(default_factory=dict)
-    counts: dict[tuple[str, str], int] = field(default_factory=dict)
+    counts: dict[tuple[str, str], ValueCount] = field(default_factory=dict)
+    long_values: dict[tuple[str, str], ValueCount] = field(default_factory=dict)
     source: str = "{}"
     words: dict[tuple[str, str], set[str]] = field(default_factory=dict)
     lagging_reads: int = 0
@@ -63,8 +65,11 @@ class IndicesWithValues:
     async def count_word_matches(self, name, _documents, probes):
         return [int(not self.words.get((name, probe.field), set()).isdisjoint(probe.words)) for probe in probes]
 
-    async def count_with_field(self, name, key, _nested_path):
-        return self.counts.get((name, key), 0)
+    async def count_values(self, name, probes):
+        return [
+            (self.long_values if probe.longer_than else self.counts).get((name, probe.field), ValueCount())
+            for probe in probes
+        ]
 
 
 async def rebuild(lab: SimulationLab, **behavior: Any) -> None:
@@ -105,20 +110,39 @@ async def test_original_is_kept_if_a_text_field_has_lost_the_words_of_another(la
 
 async def test_original_is_kept_if_copy_ignores_dates_outside_the_sample(lab: SimulationLab, wording) -> None:
     with pytest.raises(RefusedError) as raised:
-        await rebuild(lab, counts={(NEW, "_ignored"): 1, (OLD, "at"): 5000, (NEW, "at"): 4999})
+        await rebuild(lab, counts={(OLD, "at"): ValueCount(5000), (NEW, "at"): ValueCount(4999)})
     assert f"{raised.value.message}\n{raised.value.remedy}" == wording
     assert list_writable_indices(lab) == {OLD: True}
+
+
+@pytest.mark.parametrize("name", ["title", "title.raw", "valid", "items.price"])
+async def test_original_is_kept_if_documents_outside_the_sample_lose_a_field(lab: SimulationLab, name: str) -> None:
+    with pytest.raises(RefusedError, match=f"{name} has a value in 19997 documents instead of 20000"):
+        await rebuild(lab, counts={(OLD, name): ValueCount(20_000), (NEW, name): ValueCount(19_997)})
+    assert list_writable_indices(lab) == {OLD: True}
+
+
+async def test_original_is_kept_if_a_document_loses_one_of_several_values(lab: SimulationLab) -> None:
+    with pytest.raises(RefusedError, match="has 10 values instead of 11"):
+        await rebuild(lab, counts={(OLD, "title.raw"): ValueCount(10, 11), (NEW, "title.raw"): ValueCount(10, 10)})
+
+
+async def test_gained_values_do_not_hide_the_loss_of_long_ones(lab: SimulationLab) -> None:
+    counts = {(OLD, "title.raw"): ValueCount(10, 10), (NEW, "title.raw"): ValueCount(5000, 5000)}
+    with pytest.raises(RefusedError, match="more than 4 characters in 0 documents instead of 3"):
+        await rebuild(lab, counts=counts, long_values={(OLD, "title.raw"): ValueCount(3)})
 
 
 @pytest.mark.parametrize(
     "behavior",
     [
         {"values": {(OLD, "at"): {"2020"}, (NEW, "at"): {"2020", "2021"}, (NEW, "title.raw"): {"Emma"}}},
-        {"counts": {(NEW, "_ignored"): 1, (OLD, "at"): 5000, (NEW, "at"): 5000}},
+        {"counts": {(OLD, "at"): ValueCount(5000), (NEW, "at"): ValueCount(5000)}},
+        {"counts": {(OLD, "title.raw"): ValueCount(10, 10), (NEW, "title.raw"): ValueCount(5000, 5000)}},
         {"values": {(OLD, "at"): {"2020"}, (NEW, "at"): {"2020"}}, "lagging_reads": 2},
         {"forbids_nested": True},
     ],
-    ids=["mapped later", "ignored by both", "lagging replica", "no nested queries"],
+    ids=["mapped later", "ignored by both", "more values", "lagging replica", "no nested queries"],
 )
 async def test_correct_copy_is_accepted(lab: SimulationLab, behavior: dict[str, Any]) -> None:
     await rebuild(lab, **behavior)
