@@ -133,7 +133,7 @@ class IndicesApi(Protocol):
         """Return the security filters that hide documents or fields from the account."""
 
     async def fetch_roles(self) -> IndexRoles:
-        """Return the index privileges of Elasticsearch's roles, or the reason why they are unreadable."""
+        """Return the index privileges of all roles and API keys, or the reason why the account cannot read them."""
 
     async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:
         """Return at least these `filter_path` parts of all mappings, by index name. Needs no index privileges."""

@@ -28,8 +28,8 @@ UNSECURED = re.compile(
     r"no handler found for uri|Incorrect HTTP method for uri|index_not_found_exception|invalid_index_name_exception"
     r"|exception: Security must be explicitly enabled"
 )
-_OPENSEARCH_FILTERS = {"dls": FilterKind.DOCUMENTS, "fls": FilterKind.FIELDS, "masked_fields": FilterKind.MASKING}
-_ELASTICSEARCH_FILTERS = {"query": FilterKind.DOCUMENTS, "field_security": FilterKind.FIELDS}
+OPENSEARCH_FILTERS = {"dls": FilterKind.DOCUMENTS, "fls": FilterKind.FIELDS, "masked_fields": FilterKind.MASKING}
+ELASTICSEARCH_FILTERS = {"query": FilterKind.DOCUMENTS, "field_security": FilterKind.FIELDS}
 
 PLUGINS = Call("GET", "/_nodes/plugins", {"filter_path": "nodes.*.version,nodes.*.plugins.name"})
 PRIVILEGES = Call("GET", "/_security/user/_privileges", accepted_statuses=SECURITY_API_ERRORS)
@@ -91,12 +91,16 @@ async def _detect_filters(transport: Transport) -> ReadFilters:
     plugins = parse_plugin_names(nodes)
     if other := sorted(filter(_OTHER_SECURITY_PLUGINS.match, plugins)):
         return ReadFilters(unknown_reason=f"Shardlift cannot read the roles of the plugin {other[0]}")
-    for plugin, prefix in _API_PREFIXES.items():
-        if plugin in plugins:
-            return await _detect_plugin_filters(transport, prefix)
+    if prefix := find_security_prefix(plugins):
+        return await _detect_plugin_filters(transport, prefix)
     if parsers.infer_engine(min(parsers.parse_versions(nodes))) is EngineKind.OPENSEARCH:
         return ReadFilters()
     return parse_privilege_filters(await transport.request(PRIVILEGES))
+
+
+def find_security_prefix(plugins: frozenset[str]) -> str | None:
+    """Return the path of the security plugin's API, or None if the plugin is not installed."""
+    return next((prefix for plugin, prefix in _API_PREFIXES.items() if plugin in plugins), None)
 
 
 async def _detect_plugin_filters(transport: Transport, prefix: str) -> ReadFilters:
@@ -130,7 +134,7 @@ def parse_role_filters(roles: frozenset[str], body: Json) -> ReadFilters:
         ReadFilter(kind, tuple(permission["index_patterns"]), name)
         for name in readable
         for permission in body[name].get("index_permissions", ())
-        for key, kind in _OPENSEARCH_FILTERS.items()
+        for key, kind in OPENSEARCH_FILTERS.items()
         if permission.get(key)
     )
     unreadable = tuple(sorted(roles.difference(readable)))
@@ -150,7 +154,7 @@ def parse_privilege_filters(body: Json) -> ReadFilters:
         tuple(
             ReadFilter(kind, tuple(privilege["names"]))
             for privilege in body["indices"]
-            for key, kind in _ELASTICSEARCH_FILTERS.items()
+            for key, kind in ELASTICSEARCH_FILTERS.items()
             if privilege.get(key)
         )
     )

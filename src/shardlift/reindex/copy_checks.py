@@ -19,6 +19,7 @@ from shardlift.planning.reindex.copy_evidence import (
     find_visibility_obstacle,
 )
 from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
+from shardlift.planning.reindex.exposure import find_exposure
 from shardlift.planning.reindex.index_conversion import is_from_version_6
 from shardlift.planning.reindex.ism_handover import IsmCheck
 from shardlift.planning.reindex.known_parts import find_definition_obstacle
@@ -102,6 +103,11 @@ async def require_readable(requests: RebuildRequests, old: IndexBody) -> None:
     indices = requests.indices
     raise_if_obstructed(old.name, find_filter_obstacle(old, await requests.retry(indices.fetch_read_filters)))
     raise_if_obstructed(old.name, await requests.retry(lambda: check_document_visibility(indices, old)))
+
+
+async def require_unexposed(requests: RebuildRequests, old: IndexBody, new: str) -> None:
+    """Raise RefusedError if the new name may give a role or an API key more access."""
+    raise_if_obstructed(old.name, find_exposure(old, new, await requests.retry(requests.indices.fetch_roles)))
 
 
 async def _probe_settings_privilege(requests: RebuildRequests, index: str) -> None:

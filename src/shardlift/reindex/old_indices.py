@@ -11,6 +11,7 @@ from datetime import timedelta
 import structlog
 
 from shardlift.admission.checks.check import check_cluster_only
+from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
@@ -47,6 +48,7 @@ from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import build_upgrade_intent
 from shardlift.model.stages import Stage
 from shardlift.planning.advice.system_indices import is_system_index
+from shardlift.planning.reindex.exposure import exclude_exposed_indices
 from shardlift.planning.reindex.plan import (
     exclude_blocked_rebuilds,
     find_rebuild_problem,
@@ -101,7 +103,7 @@ async def find_old_indices(
             )
         oldest = observation.oldest_node
         is_elasticsearch = oldest.engine is EngineKind.ELASTICSEARCH
-        roles = await engine.indices.fetch_roles() if old and is_elasticsearch else IndexRoles()
+        roles = await engine.indices.fetch_roles() if old else IndexRoles()
         objects = await engine.objects.read_metadata() if old else None
         bodies = {}
         for index in old:
@@ -118,12 +120,13 @@ async def find_old_indices(
             plan = plan_rebuilds(observation, image, bodies, in_place, objects=objects)
             plan = await checker.exclude_unready_indices(plan, bodies, snapshot_first=snapshot_first)
         else:
-            plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured, objects=objects)
+            plan = plan_rebuilds(observation, image, bodies, secured=roles.has_elastic_security, objects=objects)
         plan = await checker.exclude_protected_indices(plan, observation)
         plan = await _check_ism_policies(plan, engine, observation, bodies)
         copied = [bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.is_renaming and rebuild.index in bodies]
         plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
-        warnings = (*plan.warnings, *check_role_coverage(plan.rebuilds, roles, oldest.version))
+        plan = await run_in_thread_if_large(observation, exclude_exposed_indices, plan, bodies, roles, oldest.version)
+        warnings = (*plan.warnings, *check_role_coverage(plan.rebuilds, roles))
         return replace(plan, warnings=warnings, renamed=map_original_names(index.name for index in observation.indices))
 
 

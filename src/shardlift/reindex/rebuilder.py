@@ -2,10 +2,10 @@
 
 All state is in the cluster, so any process can continue after a crash:
 
-1. Check that the account can read all of the old index, and can remove a write block.
+1. Check that the account can read all of the old index and remove a write block, and that no role gains access.
 2. Create the new index (`reindex.creation`). Its marker records which old index it replaces.
 3. Block writes to the old index, record its sequence numbers in the marker, and have the engine copy the documents.
-4. Check the account again, and compare documents (`reindex.source_checks`) and indexed values (`reindex.value_checks`).
+4. Check the roles again, and compare documents (`reindex.source_checks`) and indexed values (`reindex.value_checks`).
 5. Check both indices (`reindex.precondition`). Delete the old one and give its name to the new one, in a single request
    (`reindex.swap`).
 6. Attach the lifecycle policy, and remove the marker (`reindex.handover`).
@@ -38,7 +38,7 @@ from shardlift.planning.reindex.marker import (
     list_guard_aliases,
 )
 from shardlift.reindex.copier import DocumentCopier, ProgressCallback
-from shardlift.reindex.copy_checks import require_copyable, require_readable
+from shardlift.reindex.copy_checks import require_copyable, require_readable, require_unexposed
 from shardlift.reindex.creation import create_copy, make_name_conflict_error
 from shardlift.reindex.handover import RebuildHandover
 from shardlift.reindex.precondition import (
@@ -150,6 +150,7 @@ class IndexRebuilder:
         if old is not None and not has_replaced(new, old):
             if new is None:
                 await require_copyable(requests, old)
+                await require_unexposed(requests, old, undo.new)
                 old, new = await self._create_and_block(rebuild, undo)
             elif not is_replacement_for(new, old):
                 raise make_name_conflict_error(old.name, new.name)
@@ -188,7 +189,8 @@ class IndexRebuilder:
         await self.copier.copy_documents(old, new.name, rebuild.size_bytes)
         await remove_shield(requests)
         await requests.put_settings(new.name, deferred)
-        await require_readable(requests, old)  # the account's roles may have changed during the copy
+        await require_readable(requests, old)  # the roles may have changed during the copy
+        await require_unexposed(requests, old, new.name)
         max_seq_nos = get_rebuild_marker(new).max_seq_nos
         # The sample would only report the symptoms of an incomplete copy.
         await requests.retry(lambda: require_deletable(requests, old, max_seq_nos, IndexCopy(requests, new)))

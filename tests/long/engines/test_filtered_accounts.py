@@ -87,3 +87,4 @@ async def test_no_filters_are_detected_when_security_plugin_is_disabled(tmp_path
     async with run_real_cluster(reference, count=1, images_at=add_plugin, boot=boot) as cluster:
         assert "opensearch-security" in str((await cluster.engine.fetch_nodes())[0].plugins)
         assert await cluster.engine.indices.fetch_read_filters() == ReadFilters()
+        assert (await cluster.engine.indices.fetch_roles()).read_error == ""

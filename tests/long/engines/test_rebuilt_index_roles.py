@@ -5,7 +5,7 @@ import re
 import pytest
 
 from shardlift.engine.index_roles import parse_index_roles
-from shardlift.model import Rebuild, Version
+from shardlift.model import Rebuild
 from shardlift.planning.reindex.roles import check_role_coverage
 from tests.support.engine.secured import run_secured_cluster
 
@@ -43,6 +43,6 @@ def test_only_elasticsearch_roles_need_the_new_name(reference):
         assert (can_write(rebuild.index), can_write(rebuild.new)) == (True, is_opensearch)
         if not is_opensearch:
             roles = parse_index_roles(cluster.request("GET", "/_security/role").json())
-            (finding,) = check_role_coverage([rebuild], roles, Version(8, 19, 21))
+            (finding,) = check_role_coverage([rebuild], roles)
             put_role("books*", *re.findall(r"rebuilt-[^,]+", finding.remedy))
             assert (finding.subject, can_write(rebuild.new)) == ("role app", True)

@@ -268,14 +268,28 @@ async def scene_rebuild_forecast(stage: SceneContext) -> None:
         ("dynamic_date_formats", "yy", ""),
     ]
     assert len(list(iter_unconvertible_parts(parts, EngineKind.ELASTICSEARCH, Version(8, 19, 0)))) == is_chained
-    if stage.facts.engine is EngineKind.OPENSEARCH:
-        return
-    roles = await stage.admin.indices.fetch_roles()
     if not stage.facts.secured:
-        assert roles == IndexRoles()
-        return
+        assert await stage.admin.indices.fetch_roles() == IndexRoles()
+    elif stage.facts.engine is EngineKind.OPENSEARCH:
+        roles = await stage.admin.indices.fetch_roles()
+        assert IndexGrant("all_access", "*", frozenset({"*"}), is_built_in=True) in roles.grants
+        assert "shows the account no roles" in (await stage.upgrader.indices.fetch_roles()).read_error
+    else:
+        await _read_elasticsearch_roles(stage)
+
+
+async def _read_elasticsearch_roles(stage: SceneContext) -> None:
+    shows_keys = stage.facts.is_at_least("8.5.0")
+    if shows_keys:
+        role = {"indices": [{"names": ["books"], "privileges": ["read"]}]}
+        await stage.send_request("POST _security/api_key", {"name": "app", "role_descriptors": {"app": role}})
+    roles = await stage.admin.indices.fetch_roles()
     assert IndexGrant("superuser", "*", frozenset({"all"}), is_built_in=True) in roles.grants
+    assert [[layer[0].pattern for layer in key.layers] for key in roles.api_keys] == [["books", "*"]] * shows_keys
     assert "security/role/get" in (await stage.upgrader.indices.fetch_roles()).read_error
+    if shows_keys:
+        await stage.send_request("DELETE _security/api_key", {"name": "app"})
+        assert (await stage.admin.indices.fetch_roles()).api_keys == ()
 
 
 async def scene_kibana_poll(stage: SceneContext) -> None:

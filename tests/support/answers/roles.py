@@ -26,6 +26,7 @@ UNGRANTED_CALLS = {
             "calls.build_get_task_call",
             "calls.build_reindex_slices_call",
         ),
+        "index_roles.API_KEYS",
         *("sources.build_shard_sample_call", "sources.build_get_sources_call"),
         *("calls.build_rethrottle_call", "calls.build_cancel_task_call"),
         *("calls.build_open_scroll_call", "calls.build_next_scroll_page_call", "calls.build_bulk_call"),
@@ -54,7 +55,7 @@ _EXPECTED_DENIALS = (
     "PUT /_snapshot/%23",  # the test for the privilege to take a snapshot
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
     "GET /_plugins/_security/api/roles",  # the filters of a role that cannot be read count as unknown
-    "GET /_security/role",  # the plan warns that it cannot check the roles
+    "GET /_security/role",  # a check warns that it cannot read the roles
     "GET /_plugins/_security/api/securityconfig",  # the check reports that it cannot read the login methods
     "DELETE /_snapshot/%23",  # only probes for a privilege
 )

@@ -90,9 +90,8 @@ def test_path_check_reports_kibana_versions_roles_and_later_obstacles(shardlift,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("refused", "subject"), [((), "role librarian"), (("/_security/role",), "books")])
-def test_reindex_leaves_indices_of_elastic_to_their_own_migrations(shardlift, refused, subject, wording):
-    with serve_stack("8.19.21", refused=refused) as url:
+def test_reindex_leaves_indices_of_elastic_to_their_own_migrations(shardlift, wording):
+    with serve_stack("8.19.21") as url:
         assert shardlift("cluster", "adopt", "prod", url)[0] == 0
         code, plan, _ = shardlift("reindex", "prod", "--for", "9.5.3", "--check", "--json")
         assert shardlift("reindex", "prod", "--for", "9.5.3", "--check")[2] == wording
@@ -102,7 +101,20 @@ def test_reindex_leaves_indices_of_elastic_to_their_own_migrations(shardlift, re
         SIGNALS: [],
         "metrics": ["PUT metrics/_block/write"],
     }
-    assert [warning["subject"] for warning in plan["warnings"]] == [subject]
+    assert [warning["subject"] for warning in plan["warnings"]] == ["role librarian"]
+
+
+@pytest.mark.slow
+def test_unreadable_roles_prevent_a_rebuild_but_only_warn_before_a_later_hop(shardlift):
+    with serve_stack("8.19.21", refused=("/_security/role",)) as url:
+        assert shardlift("cluster", "adopt", "prod", url)[0] == 0
+        plan = shardlift("reindex", "prod", "--for", "9.5.3", "--check", "--json")[1]
+    with serve_stack("7.17.29", refused=("/_security/role",)) as url:
+        route = shardlift("check", url, "--to", "9.5.3", "--json")[1]["route"]
+    assert plan["rebuilds"] == []
+    for findings, severity in ((plan["findings"], "block"), (route["hops"][1]["findings"], "warn")):
+        (finding,) = (finding for finding in findings if "manage_security" in finding["remedy"])
+        assert (finding["subject"], finding["severity"]) == ("books", severity)
 
 
 def test_9_0_is_not_reached_through_8_19(shardlift):

@@ -82,7 +82,7 @@ def test_role_is_reported_until_it_has_its_privileges_on_new_name(grants, advise
 
     def check(privileges):
         roles = IndexRoles(tuple(IndexGrant("app", name, frozenset({value})) for name, value in privileges.items()))
-        return list(check_role_coverage(rebuilds, roles, ES_8[1]))
+        return list(check_role_coverage(rebuilds, roles))
 
     assert [f" {advised}," in finding.remedy for finding in check(grants)] == ([True] if advised else [])
     assert advised is None or check(grants | {advised: "write"}) == []

@@ -12,7 +12,6 @@ from shardlift.errors import EngineError, RefusedError
 from shardlift.hosts.protocol import Hosts
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, Finding, Image, Observation
-from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.paths.version_advice import defer_advice
@@ -65,9 +64,9 @@ async def fetch_rebuild_input(
     """Read the mappings, roles and aliases, but only if some index is too old for the path's final target."""
     if not (old := list_incompatible_indices(observation, target)):
         return RebuildInput()
-    roles = await engine.indices.fetch_roles() if target.engine is EngineKind.ELASTICSEARCH else IndexRoles()
-    rebuild_input = RebuildInput(roles=roles, system_indices=system_indices)
+    rebuild_input = RebuildInput(system_indices=system_indices)
     try:
+        rebuild_input = replace(rebuild_input, roles=await engine.indices.fetch_roles())
         mappings = await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS)
         objects = await engine.objects.read_metadata()
         if any(index.name in objects.aliases for index in old):  # the cluster state has only their names

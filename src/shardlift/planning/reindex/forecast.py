@@ -12,6 +12,7 @@ from shardlift.model.cluster_objects import ClusterObjects, IndexLinks
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.advice.system_indices import is_plugin_index
+from shardlift.planning.reindex.exposure import advise_role_reader, exclude_exposed_indices
 from shardlift.planning.reindex.plan import plan_rebuilds
 from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.planning.rules.impossible_target import find_impossible_target
@@ -53,9 +54,12 @@ def predict_rebuilds(observation: Observation, hop: PlannedHop, rebuild_input: R
     in_place = {
         index.name for index in indices if is_opensearch and rebuild_input.system_indices and is_plugin_index(index)
     }
-    roles = IndexRoles() if is_opensearch else rebuild_input.roles
+    roles = IndexRoles() if is_opensearch and rebuild_input.roles.has_elastic_security else rebuild_input.roles
     then = replace(observation, nodes=nodes, indices=indices)
-    plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured, objects=rebuild_input.objects)
+    objects = rebuild_input.objects
+    plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.has_elastic_security, objects=objects)
+    if not roles.read_error:  # a check often uses a weaker account than the rebuild does
+        plan = exclude_exposed_indices(plan, bodies, roles, hop.version)
     findings = [
         replace(
             finding,
@@ -75,7 +79,17 @@ def predict_rebuilds(observation: Observation, hop: PlannedHop, rebuild_input: R
                 rule="index_compatible",
             )
         )
-    warnings = (*findings, *plan.warnings, *check_role_coverage(plan.rebuilds, roles, hop.version))
+    if roles.read_error and (renamed := [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming]):
+        findings.append(
+            warns(
+                format_names(renamed),
+                reason="Shardlift cannot rebuild these indices with an account that cannot read the roles",
+                evidence=roles.read_error,
+                remedy=f"before the rebuild, {advise_role_reader(roles)}",
+                rule="index_compatible",
+            )
+        )
+    warnings = (*findings, *plan.warnings, *check_role_coverage(plan.rebuilds, roles))
     return ReindexPlan(plan.rebuilds, warnings=warnings)
 
 
