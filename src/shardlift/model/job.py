@@ -13,6 +13,9 @@ from shardlift.model.task import TaskStatus
 from shardlift.model.upgrade_path import Hop, UpgradePath, UpgradePathStatus
 from shardlift.model.wait import Wait, WaitKind
 
+UNCONFIRMED_INDICES = "unconfirmed_indices"
+"""The evidence key of a path that waits only because nobody has confirmed the rebuild of these indices."""
+
 
 class JobKind(StrEnum):
     """The type of a background job.
@@ -124,11 +127,17 @@ class Job:
             created_at=self.created_at,
             ended_at=self.ended_at,
             waits=wait,
-            reindex=self.request.reindex,
+            reindex=self.request.reindex and not self._needs_confirmation(),
             snapshot=self.request.snapshot is not False,
             group_id=self.group_id,
             group_size=self.group_size,
         )
+
+    def _needs_confirmation(self) -> bool:
+        """Return whether the path waits as one without `reindex` does, and therefore offers the same actions."""
+        names = self.waits.evidence.get(UNCONFIRMED_INDICES) if self.waits else None
+        confirmed = self.request.confirmed_indices
+        return isinstance(names, list) and confirmed is not None and not set(names).issubset(confirmed)
 
     def _get_displayed_wait(self) -> Wait | None:
         hop = self.last_hop

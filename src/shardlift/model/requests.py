@@ -99,6 +99,7 @@ class UpgradeRequest(TaskOptions):
     `via`: images that the upgrade path must include, in order.
     `reindex`: rebuild the indices that the next hop cannot open.
     `system_indices`: with `reindex`, also rebuild OpenSearch's system and plugin indices.
+    `confirmed_indices`: with `reindex`, the old indices that the operator has seen, or None to rebuild any.
     """
 
     cluster_id: str
@@ -109,6 +110,7 @@ class UpgradeRequest(TaskOptions):
     via: tuple[str, ...] = ()
     reindex: bool = False
     system_indices: bool = False
+    confirmed_indices: tuple[str, ...] | None = None
 
 
 class UpgradeKind(StrEnum):

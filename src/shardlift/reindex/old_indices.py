@@ -42,12 +42,14 @@ from shardlift.model import (
 )
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
-from shardlift.model.job import Job
+from shardlift.model.job import UNCONFIRMED_INDICES, Job
 from shardlift.model.rebuilt_names import map_original_names
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import build_upgrade_intent
 from shardlift.model.stages import Stage
 from shardlift.planning.advice.system_indices import is_system_index
+from shardlift.planning.reindex.confirmation import is_covered_by_upgrade, list_unconfirmed
+from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.exposure import exclude_exposed_indices
 from shardlift.planning.reindex.plan import (
     exclude_blocked_rebuilds,
@@ -68,6 +70,7 @@ from shardlift.store.database import StoreError
 _RECHECK_DELAY_S = 300.0  # each check contacts all hosts
 _POLICY_WAIT_MAX = timedelta(hours=4)
 _POLICY_WAIT_START = "policy_since"  # an evidence key
+_UNCONFIRMED = "no operator has confirmed its rebuild"
 
 _log = structlog.get_logger(__name__)
 
@@ -288,7 +291,10 @@ async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: Reinde
     delay_s = _RECHECK_DELAY_S if job.request.system_indices else RETRY_DELAY_S
     first = min(plan.findings, key=lambda finding: finding.tag is FindingTag.PASSES_BY_ITSELF)
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
-    wait = ctx.make_blocked_hop_wait(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
+    evidence: dict[str, object] = {"findings": [finding.as_dict() for finding in plan.findings]}
+    if all(finding.cause == _UNCONFIRMED for finding in plan.findings):
+        evidence[UNCONFIRMED_INDICES] = [finding.subject for finding in plan.findings]
+    wait = ctx.make_blocked_hop_wait(image, reason, delay_s, **evidence)
     if first.tag is FindingTag.PASSES_BY_ITSELF:
         return _wait_for_policy_first(ctx, job, wait, f"for {first.subject}, {first.evidence}")
     return wait
@@ -318,6 +324,20 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
     if {finding.rule for finding in report.blocking} != {"index_compatible"}:
         return ReindexPlan(())
     request = job.request
-    return await find_old_indices(
+    plan = await find_old_indices(
         backend, ctx.cluster, image, system_indices=request.system_indices, snapshot_first=request.snapshot is not False
+    )
+    return _exclude_unconfirmed_indices(ctx, job, image, plan)
+
+
+def _exclude_unconfirmed_indices(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> ReindexPlan:
+    earlier = (rebuild for rebuild in plan.rebuilds if not is_covered_by_upgrade(rebuild, job.created_at))
+    options = " --system-indices" * job.request.system_indices + " --no-snapshot" * (job.request.snapshot is False)
+    obstacle = CopyObstacle(
+        _UNCONFIRMED,
+        "it was not among the upgrade's old indices",
+        advise("run `shardlift reindex {} --for {}" + options + "`", ctx.cluster.name, image.reference),
+    )
+    return exclude_blocked_rebuilds(
+        plan, dict.fromkeys(list_unconfirmed(earlier, job.request.confirmed_indices), obstacle)
     )

@@ -1,5 +1,6 @@
 """Requests to rebuild the indices that a target image cannot open. Each becomes a REINDEX job."""
 
+from collections.abc import Collection
 from dataclasses import replace
 from http import HTTPStatus
 
@@ -11,9 +12,11 @@ from shardlift.admission.admission import Admission
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
 from shardlift.jobs.operations import Operation, build_job, convert_job_to_operation
+from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan, Wait, WaitKind
 from shardlift.model.job import Job, JobKind
+from shardlift.planning.reindex.confirmation import list_unconfirmed
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.marker import RebuildOwner, get_rebuild_marker
 from shardlift.planning.reindex.plan import exclude_blocked_rebuilds
@@ -86,11 +89,12 @@ class ReindexService:
         system_indices: bool = False,
         snapshot: bool = True,
         repository: str = "",
+        confirmed_indices: Collection[str] | None = None,
     ) -> Operation:
         """Take a snapshot, and rebuild all eligible indices, in the background.
 
-        If a job is already rebuilding them, return that job's operation. Raises RefusedError if there are none or no
-        snapshot is possible, and BusyError if the cluster is claimed.
+        If a job is already rebuilding them, return that job's operation. Raises RefusedError if there are none, if one
+        is missing from `confirmed_indices` or if no snapshot is possible, and BusyError if the cluster is claimed.
         """
         subject = image.reference if snapshot else f"{image.reference} {WITHOUT_SNAPSHOT}"
         set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=subject)
@@ -107,6 +111,11 @@ class ReindexService:
             if not {rebuild.index for rebuild in plan.rebuilds} <= {rebuild.index for rebuild in job.rebuilds}:
                 raise make_job_conflict_error(JobKind.REINDEX, cluster.id, cluster.name)
             return convert_job_to_operation(job, cluster.name)
+        if unconfirmed := list_unconfirmed(plan.rebuilds, confirmed_indices):
+            raise RefusedError(
+                f"no index was rebuilt, because the confirmed list lacks {format_names(unconfirmed)}",
+                remedy="review the current list of old indices, and confirm it",
+            )
         if snapshot and (blocker := (await self._add_repository(cluster, plan, repository)).snapshot_blocker):
             raise RefusedError(f"cluster {cluster.name} cannot rebuild indices now", (blocker,), remedy=blocker.remedy)
         await self._snapshots.store_repository_choice(cluster, repository)

@@ -14,6 +14,7 @@ from shardlift.model import Rebuild, Task, TaskStatus, Wait
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
 from shardlift.model.reindexing import RebuildResult
+from shardlift.model.requests import UpgradeRequest
 from shardlift.model.running_task import RunningTask
 from shardlift.store.cluster_status import (
     advise_running_task,
@@ -102,12 +103,11 @@ class JobStore:
         query = _JOBS.where(*where).order_by(job.c.sequence.desc()).limit(limit)
         return tuple(map(_decode_job, await fetch_rows(self._database, query)))
 
-    async def resume(self, job_id: str, *, reindex: bool = False) -> None:
-        """Make a waiting job retry immediately.
-
-        If `reindex` is true, also allow the job to rebuild indices.
-        """
-        values = {"look_at": None} | ({"reindex": True} if reindex else {})
+    async def resume(self, job_id: str, request: UpgradeRequest | None = None) -> None:
+        """Make a waiting job retry immediately. A `request` replaces the stored one, to allow rebuilds."""
+        values: dict[str, object] = {"look_at": None}
+        if request is not None:
+            values |= {"request": encode_request(request), "reindex": request.reindex}
         await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:

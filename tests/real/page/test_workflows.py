@@ -281,6 +281,32 @@ def test_old_index_finding_links_to_rebuild_page(site: WebUiServer, context: Bro
     expect_headline(page, "mail can be upgraded to Elasticsearch 9.5.3 now")
 
 
+@pytest.mark.long
+def test_index_that_a_page_has_not_listed_is_not_rebuilt(site: WebUiServer, context: BrowserContext) -> None:
+    def restore_index(name: str) -> None:
+        site.run_command("snapshot", "restore", "mail", "weekly", "--indices", "index-1", "--rename", f"{name}-*")
+
+    site.add_cluster("mail", "elasticsearch:7.17.28", 3, {"speed": 1000})
+    site.run_command("snapshot", "create", "mail", "--name", "weekly")
+    task = site.call_api("POST", "clusters/mail/upgrade", {"image": "elasticsearch:8.19.14"})["task_id"]
+    wait_for_condition(lambda: site.call_api("GET", f"tasks/{task}")["status"] == "SUCCESS")
+    page = site.sign_in(context, "/clusters/mail/rebuild?image=elasticsearch:9.5.3")
+    expect_headline(page, "5 indices of mail are too old")
+    restore_index("late")
+    click_button(page, "Rebuild")
+    expect(page.locator("p.error")).to_contain_text("the confirmed list lacks late-index-1")
+    expect_headline(page, "6 indices of mail are too old")
+
+    page.goto(f"{site.url}/clusters/mail/upgrade?image=elasticsearch:9.5.3&reindex=yes")
+    expect_headline(page, "mail can be upgraded")
+    restore_index("later")
+    click_button(page, "Start the upgrade")
+    expect_headline(page, "mail is waiting for you: 1 index is too old")
+    expect(page.locator("#old tbody th")).to_have_text(["later-index-1"])
+    click_button(page, "Rebuild and continue")
+    wait_for_condition(lambda: site.call_api("GET", "clusters/mail/route")["status"] == "SUCCESS")
+
+
 def test_upgrade_can_be_started_and_aborted_without_javascript(site: WebUiServer, browser: Browser) -> None:
     """Without JavaScript, the task page auto-refreshes, so the menu and node details are separate static pages."""
     site.add_default_cluster("books")

@@ -115,7 +115,8 @@ async def test_option_table_covers_every_request_field() -> None:
         {"cluster_id", "image", "policy", "needs_batches", "accepted_findings", "host_command_id"},
         {"script", "reboot"},
     )
-    assert declared - internal - restart_only == OPTIONS.keys()
+    confirmation = {"confirmed_indices"}  # no operator chooses it; see unit/cli/test_rebuild_prompts.py
+    assert declared - internal - restart_only - confirmation == OPTIONS.keys()
 
 
 @dataclass

@@ -14,7 +14,7 @@ from shardlift.cli.display.announcements import (
     announce_warnings,
     select_new_warnings,
 )
-from shardlift.cli.display.check import describe_hop_rebuilds
+from shardlift.cli.display.check import describe_hop_rebuilds, list_old_indices
 from shardlift.cli.display.hold import can_hold, hold_for_warnings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult, report_breakages
@@ -53,7 +53,9 @@ def upgrade_group(
         print_notice(STOP_DASHBOARDS)
     print_notice(f"checking {format_names(refs)} ...")
     if not yes:
-        _preview_group(session, body, as_json=as_json)
+        clusters = _preview_group(session, body, as_json=as_json)
+        if body["reindex"]:
+            body["confirmed_by_cluster"] = {entry["cluster_id"]: list_old_indices(entry["hops"]) for entry in clusters}
     group = client.post("groups", body=body)
     _announce_group_warnings(session, group)
     announce_snapshot_warnings(session, group)
@@ -66,16 +68,19 @@ def upgrade_group(
     return CommandResult(0, group)
 
 
-def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
-    """Ask for a confirmation of several hops or a rebuild, or else hold for the warnings. Raises RefusedError."""
+def _preview_group(session: Session, body: Document, *, as_json: bool) -> list[api.CheckedClusterDocument]:
+    """Ask for a confirmation of several hops or a rebuild, or else hold for the warnings. Raises RefusedError.
+
+    Returns the checks that the operator has seen.
+    """
     client = session.get_client()
     has_path = _needs_multiple_hops(client, body)
     holds = can_hold(yes=False, as_json=as_json)
     if not (has_path or holds or body["reindex"]):
-        return
+        return []
     preview = client.post("groups", "checks", body=body | {"rehearse": None})
     if not (preview["ok"] or has_path):  # the request to start reports all findings
-        return
+        return []
     clusters = preview["clusters"]
     warnings = _announce_preview_warnings(session, preview) if preview["ok"] else []
     plans = [hop["plan"] for cluster in clusters for hop in cluster["hops"][:1]]
@@ -84,6 +89,7 @@ def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
         _confirm_group(preview, has_path=has_path, reindex=body["reindex"], as_json=as_json)
     elif holds:
         hold_for_warnings(session, warnings, lacks_recovery=announce_snapshot_warnings(session, preview) or has_risks)
+    return clusters
 
 
 def _announce_preview_warnings(session: Session, preview: api.GroupCheckDocument) -> list[Mapping[str, Any]]:

@@ -70,7 +70,8 @@ def reindex(
             rerun = command("shardlift reindex {} --for {} --yes", cluster, image)
             rerun += " --system-indices" * system_indices + " --no-snapshot" * no_snapshot
             _confirm_rebuilds(plan, f"{rerun} --repository {shlex.quote(repository)}" if repository else rerun)
-        results = _run_rebuild(get_cli_session(context), cluster, body)
+        confirmed = [rebuild["index"] for rebuild in plan["rebuilds"]]
+        results = _run_rebuild(get_cli_session(context), cluster, body | {"confirmed_indices": confirmed})
     if as_json:
         print_json(plan | {"done": results is not None, "results": results or []})
     elif results is not None:

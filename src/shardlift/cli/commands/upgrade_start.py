@@ -21,7 +21,7 @@ from shardlift.cli.display.announcements import (
     announce_warnings,
     select_new_warnings,
 )
-from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.check import list_old_indices, render_check_report
 from shardlift.cli.display.hold import can_hold, hold_for_warnings
 from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult
@@ -54,7 +54,10 @@ def upgrade_cluster(
         if can_hold(yes=yes, as_json=as_json):
             _preview_and_hold(session, ref, body)
     else:
-        first_image = _preview_and_confirm(session, ref, body, yes=yes, as_json=as_json)["hops"][0]["image_id"]
+        hops = _preview_and_confirm(session, ref, body, yes=yes, as_json=as_json)["hops"]
+        first_image = hops[0]["image_id"]
+        if body["reindex"]:
+            body = body | {"confirmed_indices": list_old_indices(hops)}
     pull_upgrade_image(client, ref, first_image)
     if kind is UpgradeKind.TASK:
         return _start_task(session, ref, body, watch=watch, as_json=as_json)

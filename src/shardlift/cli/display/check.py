@@ -120,6 +120,11 @@ def _can_rebuild_any(hop: api.HopReportDocument) -> bool:
     return len(hop["rebuild_first"]) > len(set(hop["cannot_rebuild"]))
 
 
+def list_old_indices(hops: Sequence[api.HopReportDocument]) -> list[str]:
+    """Return the indices whose rebuild an operator confirms together with these hops."""
+    return list(dict.fromkeys(name for hop in hops for name in hop["rebuild_first"]))
+
+
 def describe_hop_rebuilds(hop: api.HopReportDocument, *, reindex: bool) -> list[str]:
     """Return what an operator must know about a hop's old indices."""
     old = hop["rebuild_first"]

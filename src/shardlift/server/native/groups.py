@@ -1,6 +1,7 @@
 """Native API routes for groups, which upgrade several clusters in sequence."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Annotated
 
 from fastapi import APIRouter, Path
@@ -16,7 +17,7 @@ from shardlift.server.names import is_valid_ref
 from shardlift.server.native.access import CallerDep, resolve_caller_cluster
 from shardlift.server.native.schemas.base import Document, Text
 from shardlift.server.native.schemas.checks import FindingDocument, HopReportDocument
-from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
+from shardlift.server.native.schemas.requests import IndexNames, PathOptionsBody, StartResponse
 from shardlift.server.native.schemas.summaries import StateName, SummaryDocument
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.upgrade_paths import build_upgrade_path_document
@@ -32,11 +33,14 @@ router = APIRouter(prefix="/api/v1/groups", tags=["native"])
 _CLUSTERS_MAX = 1000
 
 
-class GroupBody(UpgradePathBody):
+class GroupBody(PathOptionsBody):
     """A request to apply the same upgrade to several clusters of one project."""
 
     clusters: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
         min_length=1, max_length=_CLUSTERS_MAX, description="Names or IDs, in upgrade order"
+    )
+    confirmed_by_cluster: dict[str, IndexNames] | None = Field(
+        default=None, description="The `confirmed_indices` of each cluster's upgrade path, by cluster ID"
     )
 
 
@@ -137,7 +141,10 @@ async def _parse_requests(caller: Caller) -> Sequence[UpgradeRequest]:
     body = parse_native_body(GroupBody, caller.body)
     callers = {ref: await resolve_caller_cluster(ref, caller) for ref in dict.fromkeys(body.clusters)}
     validate_group([callers[ref].cluster for ref in body.clusters])
-    return [build_upgrade_request(cluster_caller, body) for cluster_caller in callers.values()]
+    requests = [build_upgrade_request(cluster_caller, body) for cluster_caller in callers.values()]
+    if (confirmed := body.confirmed_by_cluster) is None:
+        return requests
+    return [replace(request, confirmed_indices=confirmed.get(request.cluster_id, ())) for request in requests]
 
 
 def _build_cluster_fields(line: GroupMemberLine) -> dict[str, object]:

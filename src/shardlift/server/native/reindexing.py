@@ -12,7 +12,7 @@ from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
-from shardlift.server.native.schemas.requests import RepositoryName
+from shardlift.server.native.schemas.requests import IndexNames, RepositoryName
 from shardlift.service.tasks.rebuilds import Rebuilds
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
@@ -28,6 +28,14 @@ class ReindexBody(RequestBody):
     )
     snapshot: LenientBool = Field(default=True, description="false waives the snapshot before the rebuild")
     repository: RepositoryName = ""
+
+
+class StartReindexBody(ReindexBody):
+    """A request to rebuild indices."""
+
+    confirmed_indices: IndexNames | None = Field(
+        default=None, description="Refuse if any other index would be rebuilt; null allows any index"
+    )
 
 
 class RebuildDocument(Document):
@@ -67,7 +75,7 @@ async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
     return ReindexPlanDocument.model_validate(await caller.service.reindexing.plan(caller.cluster, image, **options))
 
 
-@router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
+@router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(StartReindexBody))
 @authorize_as(ReindexService.start)
 async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     """Start rebuilding the indices that the target image cannot open.
@@ -75,7 +83,7 @@ async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     Only for administrators. Takes a snapshot first. Deletes each old index once the new one is verified to be
     complete.
     """
-    body = parse_native_body(ReindexBody, caller.body)
+    body = parse_native_body(StartReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
     options = body.model_dump(exclude={"image"})
     return OperationDocument.model_validate(await caller.service.reindexing.start(caller.cluster, image, **options))

@@ -84,6 +84,11 @@ class Form:
         return [window.strip() for window in self["window"].split(";") if window.strip()]
 
     @property
+    def confirmed_indices(self) -> tuple[str, ...]:
+        """The old indices that the page has shown. An index name cannot contain a space."""
+        return tuple(filter(None, self["confirmed"].split(" ")))
+
+    @property
     def ignored_rules(self) -> tuple[str, ...]:
         return tuple(self["ignore_rules"].replace(",", " ").split())
 

@@ -1,7 +1,7 @@
 """Queries and control of started upgrade paths. `upgrades.py` starts them, and `jobs/hop_stages.py` runs their hops."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
 from itertools import dropwhile
 
 from shardlift.access.audit import set_audit_action
@@ -26,10 +26,14 @@ class UpgradePaths:
     _abort_task: Callable[[Task], Awaitable[None]]
 
     @needs_permission(Permission.REBUILD_INDICES)
-    async def allow_rebuilds(self, cluster: Cluster) -> None:
-        """Allow the running upgrade path to rebuild the indices that its next hop cannot open, and resume it."""
+    async def allow_rebuilds(self, cluster: Cluster, confirmed: Sequence[str] | None = None) -> None:
+        """Allow the running upgrade path to rebuild the confirmed indices, or any if that is None, and resume it."""
         set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._load_running_upgrade_path(cluster)).id, reindex=True)
+        job = await self._jobs.get((await self._load_running_upgrade_path(cluster)).id)
+        assert job is not None, "a running job is not deleted"
+        earlier = job.request.confirmed_indices if job.request.reindex else ()
+        indices = None if earlier is None or confirmed is None else tuple(dict.fromkeys((*earlier, *confirmed)))
+        await self._jobs.resume(job.id, replace(job.request, reindex=True, confirmed_indices=indices))
 
     @needs_permission(Permission.SEE)
     async def list_running(self) -> dict[str, UpgradePath]:

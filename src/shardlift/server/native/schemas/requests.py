@@ -125,6 +125,9 @@ IgnoredRules = Annotated[
 ]
 
 
+IndexNames = tuple[Annotated[str, Field(max_length=255)], ...]
+
+
 RepositoryName = Annotated[
     str,
     Field(max_length=255, description="The repository for this and all later snapshots; empty for the usual choice"),
@@ -179,8 +182,8 @@ class UpgradeBody(UpgradeOptionsBody):
     )
 
 
-class UpgradePathBody(UpgradeOptionsBody):
-    """A request for a sequence of upgrades (an upgrade path)."""
+class PathOptionsBody(UpgradeOptionsBody):
+    """The request fields that an upgrade path and a group share."""
 
     via: Via = Field(default_factory=list)
     reindex: LenientBool = Field(
@@ -189,6 +192,15 @@ class UpgradePathBody(UpgradeOptionsBody):
     )
     system_indices: LenientBool = Field(
         default=False, description="With `reindex`, also rebuild OpenSearch's system and plugin indices"
+    )
+
+
+class UpgradePathBody(PathOptionsBody):
+    """A request for a sequence of upgrades (an upgrade path)."""
+
+    confirmed_indices: IndexNames | None = Field(
+        default=None,
+        description="With `reindex`, rebuild only these indices, and those created later; null allows any index",
     )
 
 

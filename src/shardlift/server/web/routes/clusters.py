@@ -1,7 +1,8 @@
 """Web UI routes for one cluster: status, repairs, upgrade path, index rebuilds and removal."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -10,7 +11,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Progress
 from shardlift.model import Cluster
@@ -147,7 +148,12 @@ async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
     paths = visit.service.upgrade_paths
     form = Form(visit.form)
     here = f"/clusters/{cluster.id}"
-    changes = {"rebuild": paths.allow_rebuilds, "resume": paths.resume, "abort": paths.abort}
+    allow_rebuilds = partial(paths.allow_rebuilds, confirmed=form.confirmed_indices)
+    changes: dict[str, Callable[[Cluster], Awaitable[object]]] = {
+        "rebuild": allow_rebuilds,
+        "resume": paths.resume,
+        "abort": paths.abort,
+    }
     if action not in changes:
         raise HTTPException(404)
     try:
@@ -168,11 +174,18 @@ async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
 @authorize_as(Permission.OPEN_PAGE)
 async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLResponse:
     """Show the old indices, and the results of the latest rebuild."""
-    cluster = await visit.load_cluster(name)
+    return await _render_rebuild_page(visit, await visit.load_cluster(name), image)
+
+
+async def _render_rebuild_page(
+    visit: Visitor, cluster: Cluster, image: str, refusal: RefusedError | None = None
+) -> HTMLResponse:
     service = visit.service
     plan = None
     offered = state_loader.list_reachable_releases(service, cluster)
     form = Form({"image": image or (offered[0][0].reference if offered else "")})
+    if refusal is not None:
+        form.add_error(visit, refusal)
     try:
         if form["image"]:
             target = service.backend.get_target_image(cluster, form["image"])
@@ -210,9 +223,13 @@ async def rebuild(visit: VisitorDep, name: str, image: str = "") -> Response:
     target = visit.service.backend.get_target_image(cluster, image)
     # Set the action first, so that a denial is audited with it too.
     set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
-    operation = await visit.service.reindexing.start(
-        cluster, target, **_parse_rebuild_options(visit.request.query_params)
-    )
+    options = _parse_rebuild_options(visit.request.query_params)
+    try:
+        operation = await visit.service.reindexing.start(
+            cluster, target, **options, confirmed_indices=Form(visit.form).confirmed_indices
+        )
+    except RefusedError as error:
+        return await _render_rebuild_page(visit, cluster, image, error)
     here = f"/clusters/{cluster.id}"
     job = WebJob(
         f"Rebuilding the old indices of {cluster.name}",

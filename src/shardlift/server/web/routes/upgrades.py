@@ -148,6 +148,7 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
         "ready": not any(hop.blocking for hop in hops),
         "warnings": check_summary.list_other_warnings(cluster, findings),
         "chart": None if plan is None else build_plan_chart(plan, estimate_batch_durations_s(plan, node_s)),
+        "old_indices": list(dict.fromkeys(name for hop in hops for name in hop.hop.rebuild)),
         "has_estimate": node_s is not None,
         "query": urlencode(form.values),
         "task_options": list(describe_planned_options(plan, parse_upgrade_form(service, cluster, form).policy)),
@@ -218,6 +219,7 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
         planned = dict(parse_qsl(visit.form["planned"])) if "planned" in visit.form else visit.form
         if parse_upgrade_form(service, cluster, build_upgrade_form(cluster, planned)) != request:
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
+        request = replace(request, confirmed_indices=Form(visit.form).confirmed_indices if request.reindex else None)
         # The job prepares the hosts itself, so the response is quick unless the request ignores the rehearsal's rule.
         if (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
             await service.upgrades.start(request, visit.user.project_id)

@@ -33,13 +33,14 @@ class Button:
     """A button or link on a status card.
 
     `post` is true if the action changes state and is sent as a POST request. `main` is true for the primary action. A
-    card has at most one primary action.
+    card has at most one primary action. `form_id` lets fields elsewhere on the page belong to the button's form.
     """
 
     label: str
     url: str
     post: bool = False
     main: bool = False
+    form_id: str = ""
 
 
 def build_button(action: SummaryAction) -> Button:
@@ -50,4 +51,5 @@ def build_button(action: SummaryAction) -> Button:
     params |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
     query = urlencode({name: value for name, value in params.items() if value})
     url = template.format(cluster=action.cluster_id, task=action.task_id)
-    return Button(action.label, f"{url}?{query}" if query else url, post, action.main)
+    form_id = "rebuild" if action.kind is ActionKind.REBUILD_FOR_PATH else ""
+    return Button(action.label, f"{url}?{query}" if query else url, post, action.main, form_id)
