@@ -9,6 +9,7 @@ from shardlift.simulator.world import SimWorld
 type Release = tuple[bool, Version]
 
 _FRESH_S = 3600.0
+_TAKEOVER_S = 120.0
 _STOP_DELAY_S = 300.0  # between the last test of a snapshot's age and the step that follows, with slow requests
 
 
@@ -116,22 +117,29 @@ class FreshSnapshotInvariant:
 class RepositoryInvariant:
     """Checks that no snapshot of Shardlift's crosses a high watermark, and that no task destroys the repository.
 
-    `is_unwatched`: Shardlift could not watch the disk during the running snapshot, because its process had died.
+    A crossing is excused if it happens while Shardlift's process is dead, or so soon afterward that the next process
+    cannot know yet which disk receives the snapshot.
     """
 
     world: SimWorld
     report_violation: Callable[[str], None]
-    is_unwatched: bool = False
+    _unwatched_until_s: float = 0.0
+    _is_excused: bool = False
     _existing: frozenset[str] = frozenset()
+
+    def record_crash(self, downtime_s: float) -> None:
+        self._unwatched_until_s = self.world.now_s + downtime_s + _TAKEOVER_S
 
     def check(self) -> None:
         world, repository = self.world, self.world.repository
         if not world.snapshotting:
-            self.is_unwatched = False
-        elif (node := world.nodes.get(repository.node)) and not self.is_unwatched:
+            self._is_excused = False
+        elif (node := world.nodes.get(repository.node)) and not self._is_excused:
             used, limit = world.get_used_bytes(node), node.disk_bytes * world.effective_settings.high_percent / 100
             if used > limit >= used - repository.measure_used_bytes(world.now_s):
-                self.report_violation(f"a snapshot fills the disk of {node.name} beyond the high watermark")
+                self._is_excused = world.now_s < self._unwatched_until_s
+                if not self._is_excused:
+                    self.report_violation(f"a snapshot fills the disk of {node.name} beyond the high watermark")
 
     def record_side_effect(self, call: str, where: str) -> None:
         """Only a request to the engine may delete a snapshot."""

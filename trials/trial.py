@@ -180,9 +180,10 @@ class Trial:
         while True:  # canceled when the trial ends
             await process.dead.wait()
             self.kills += 1
-            self.invariants.repository.is_unwatched = True
             self.invariants.log_event(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
-            await self.clock.sleep(self.rng.uniform(*_RESTART_DELAY_S) + self.restart_delay_s)
+            downtime_s = self.rng.uniform(*_RESTART_DELAY_S) + self.restart_delay_s
+            self.invariants.repository.record_crash(downtime_s)
+            await self.clock.sleep(downtime_s)
             process = self.spawn(reap=True)
             self.invariants.log_event(f"started {process.name}")
 
