@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine
@@ -34,12 +35,13 @@ class BreakageCheck:
             registered = {entry.name: entry for entry in await self.engine.list_repositories()} if before else {}
             for known in (known for known in before if known.name in registered):
                 verify = known.is_verified and not registered[known.name].read_only
+                record = partial(Breakage, name=known.name, task_id=task_id, was_verified=verify)
                 with suppress(EngineError, TimeoutError):
                     if problem := await self._find_failure(known.name, verify=verify):
-                        broken.append(Breakage(BreakageKind.REPOSITORY, known.name, task_id, problem))
+                        broken.append(record(BreakageKind.REPOSITORY, problem=problem))
                     elif await self._has_lost_snapshots(known, registered):
                         problem = f"repository {quote_name(known.name)} no longer has any of its snapshots"
-                        broken.append(Breakage(BreakageKind.SNAPSHOTS, known.name, task_id, problem))
+                        broken.append(record(BreakageKind.SNAPSHOTS, problem=problem))
         return broken
 
     async def list_repaired(self, breakages: Collection[Breakage]) -> list[Breakage]:
@@ -61,7 +63,7 @@ class BreakageCheck:
         registered = {entry.name: entry for entry in await self.engine.list_repositories()}
         if (repository := registered.get(breakage.name)) is None:
             return True
-        if await self._find_failure(repository.name, verify=not repository.read_only):
+        if await self._find_failure(repository.name, verify=breakage.was_verified and not repository.read_only):
             return False
         return breakage.kind is BreakageKind.REPOSITORY or await self._has_readable_snapshot(repository.name)
 

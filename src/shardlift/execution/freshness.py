@@ -50,11 +50,18 @@ class FreshnessCheck:
         return None if self.missing[latest.name] else latest
 
     async def _list_missing_indices(self, snapshot: ObservedSnapshot) -> list[str]:
-        """A restored index keeps its creation date, so it counts as older. The engine selects the system indices."""
+        """The engine selects the system indices, and a mounted index has its files in a repository already.
+
+        A restored index keeps its creation date, so it counts as older. That causes only one more snapshot: if another
+        is restored during that one, it is a later write.
+        """
         absent = {copy.index for copy in await self.engine.fetch_shards()}.difference(snapshot.indices or ())
         if not absent or snapshot.started_at is None:
             return []
         before_s = (snapshot.started_at - _CLOCK_LAG).timestamp()
         indices = (await self.engine.observe()).indices
-        older = {index.name for index in indices if not index.system and (index.created_at_s or before_s) < before_s}
+        ordinary = (index for index in indices if not (index.system or index.is_searchable_snapshot))
+        older = {index.name for index in ordinary if (index.created_at_s or before_s) < before_s}
+        if lacked_before := next(reversed(self.missing.values()), None):
+            older.intersection_update(lacked_before)
         return sorted(absent & (older | self.needed))

@@ -44,8 +44,7 @@ class SnapshotWatch:
             return False
         running = await self._engine.list_running_snapshots()
         now_s = self._clock.elapsed_s()
-        pause_s = min(_POLL_SHARE * (now_s - self._since_s), _POLL_INTERVAL_MAX_S)
-        self._read_at_s = start_s + max(pause_s, POLL_IDLE_FACTOR * (now_s - start_s))
+        self._read_at_s = schedule_progress_read(self._since_s, start_s, now_s)
         if running != self.running:
             self.running, self._changed_at_s = running, now_s
         if start_s - self._changed_at_s >= self._stall_s:
@@ -60,6 +59,12 @@ class SnapshotWatch:
             f"the snapshot {names} {problem}" if names else f"the snapshot {problem}",
             remedy=advise("check it with `{}`, and wait until it has finished", request("GET _snapshot/_status")),
         )
+
+
+def schedule_progress_read(since_s: float, start_s: float, end_s: float) -> float:
+    """Return when to read the progress again, given the start of the wait and the last read. The master pays for it."""
+    pause_s = min(_POLL_SHARE * (end_s - since_s), _POLL_INTERVAL_MAX_S)
+    return start_s + max(pause_s, POLL_IDLE_FACTOR * (end_s - start_s))
 
 
 def describe_other_snapshots(running: Sequence[RunningSnapshot]) -> Wait:

@@ -17,13 +17,17 @@ class BreakageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Breakage:
-    """A repository or a systemd unit, which needs an operator until it works again. Only a unit has a `node`."""
+    """A repository or a systemd unit, which needs an operator until it works again. Only a unit has a `node`.
+
+    `was_verified`: the repository passed verification before the task, so it must pass it again.
+    """
 
     kind: BreakageKind
     name: str
     task_id: str
     problem: str
     node: str = ""
+    was_verified: bool = False
 
     @property
     def key(self) -> tuple[bool, str, str]:

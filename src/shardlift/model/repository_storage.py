@@ -33,6 +33,7 @@ class Place:
     `disk`: its file system.
     `is_on_data_disk`: one of the node's data paths is on the same device.
     `remedy`: for a volatile directory, the steps that move it to storage that survives.
+    `real_path`: the path without symbolic links.
     """
 
     path: str
@@ -40,6 +41,7 @@ class Place:
     is_on_data_disk: bool = False
     volatility: Volatility | None = None
     remedy: str = ""
+    real_path: str = ""
 
 
 @dataclass(frozen=True, slots=True)

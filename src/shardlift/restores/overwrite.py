@@ -267,17 +267,12 @@ class OverwriteGuard:
             else request_deadline.until - asyncio.get_running_loop().time()
         )
         deadline = Deadline(left_s)  # the client waits in real time, even for a simulated cluster
-        listing = command("shardlift snapshot list {}", self.target.name)
         snapshot = await self._locate_safety_snapshot(name)
         while snapshot.state is SnapshotState.RUNNING:
             if deadline.has_expired():
                 raise BusyError(
                     f"the safety snapshot {name} is still running, so nothing was replaced",
-                    remedy=advise(
-                        "repeat the restore when `{}` shows that it has finished; the next safety snapshot copies "
-                        "only the changes",
-                        listing,
-                    ),
+                    remedy=await self._advise_repetition(name),
                 )
             await self.clock.sleep(_POLL_S)
             snapshot = await self._locate_safety_snapshot(name)
@@ -294,6 +289,19 @@ class OverwriteGuard:
         if request_deadline is not None:
             await request_deadline.require_client_connected()
         return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
+
+    async def _advise_repetition(self, name: str) -> str:
+        remedy = advise(
+            "repeat the restore when `{}` shows that it has finished; the next safety snapshot copies only the changes",
+            command("shardlift snapshot list {}", self.target.name),
+        )
+        if not (await self.snapshots.load(self.target, name)).needs_watch:
+            return remedy
+        return advise(
+            "it could fill a data disk, so only a server lets it continue. With one, {}. Otherwise, choose other "
+            "storage with --repository NAME",
+            remedy,
+        )
 
     async def _locate_safety_snapshot(self, name: str) -> ObservedSnapshot:
         try:

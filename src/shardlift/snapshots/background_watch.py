@@ -17,7 +17,9 @@ from shardlift.cache import Cache
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
-from shardlift.snapshots.disk_watch import SnapshotDiskWatch
+from shardlift.execution.running_snapshots import schedule_progress_read
+from shardlift.model import SnapshotState
+from shardlift.snapshots.disk_watch import SnapshotDiskWatch, fetch_copied_bytes
 from shardlift.snapshots.leftovers import delete_leftovers
 
 UNWATCHED = "Shardlift canceled it, because it could fill a data disk while nothing watches that disk"
@@ -70,8 +72,7 @@ class BackgroundWatches:
             if watch.is_data_disk_at_risk:
                 with suppress(ShardliftError, TimeoutError):
                     async with asyncio.timeout(_EXIT_TIMEOUT_S), self.backend.open_engine(watch.cluster) as engine:
-                        if await _fetch_copied_bytes(engine, key[1]) is not None:
-                            await self._cancel(engine, watch, key, UNWATCHED)
+                        await self._cancel(engine, watch, key, UNWATCHED)
 
     async def _run(self, key: _Key, watch: SnapshotDiskWatch) -> None:
         try:
@@ -84,9 +85,14 @@ class BackgroundWatches:
             self._running.pop(key, None)
 
     async def _watch(self, engine: Engine, watch: SnapshotDiskWatch, key: _Key) -> None:
+        since_s = read_at_s = engine.clock.elapsed_s()
+        copied: int | None = 0
         while watch.is_needed:  # the engine always finishes a snapshot
             try:
-                if (copied := await _fetch_copied_bytes(engine, key[1])) is None:
+                if (start_s := engine.clock.elapsed_s()) >= read_at_s:
+                    copied = await fetch_copied_bytes(engine, key[1])
+                    read_at_s = schedule_progress_read(since_s, start_s, engine.clock.elapsed_s())
+                if copied is None:
                     return
                 if danger := await watch.find_danger(copied):
                     await self._cancel(engine, watch, key, danger)
@@ -100,13 +106,11 @@ class BackgroundWatches:
 
     async def _cancel(self, engine: Engine, watch: SnapshotDiskWatch, key: _Key, reason: str) -> None:
         name = key[1]
+        found = (await engine.fetch_snapshots(watch.repository, [name], indices=False)).get(name)
+        if found is None or found.state is not SnapshotState.RUNNING:
+            return
         self._reasons.put(key, reason)
         _log.warning("canceling a snapshot", cluster=watch.cluster.name, snapshot=name, reason=reason)
         delete = partial(engine.delete_snapshot, watch.repository, name)
         await delete()
         await delete_leftovers(watch.cluster, engine, watch.repository, name, delete)
-
-
-async def _fetch_copied_bytes(engine: Engine, name: str) -> int | None:
-    """Return None if the snapshot is not running."""
-    return next((entry.done_bytes for entry in await engine.list_running_snapshots() if entry.name == name), None)

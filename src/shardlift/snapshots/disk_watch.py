@@ -1,8 +1,8 @@
 """Keeps a snapshot from filling a disk. See docs/dev/decisions/task-snapshots.md.
 
-Without host access, nothing says where a file system repository is. Even with it, a share can be exported from a data
-disk. So the watch also goes by effect: a disk receives the snapshot if it loses space about as fast as the engine
-reports copied bytes.
+Without host access, nothing says where a file system repository is. Even with it, a share of the same size can be
+exported from a data disk. So the watch also goes by effect: a disk receives the snapshot if it loses space about as
+fast as the engine reports copied bytes.
 """
 
 import math
@@ -34,6 +34,7 @@ _HOST_INTERVAL_MIN_S = 2.0
 _STATS_AGE_S = 1.0  # monitor.fs.refresh_interval
 _CANCEL_S = 3.0  # from an outdated sample to the last write
 _NOISE_SHARE = 0.005  # of a disk; a smaller loss is no evidence
+_SIMILAR_SHARE = 0.02  # of a disk; two views of one storage are not taken at the same time
 _PROOF_FACTOR = 4  # after this many times the noise, a disk that has not lost space does not receive the snapshot
 
 
@@ -52,6 +53,7 @@ class _Trend:
     room_bytes: int
     peak_bytes: int
     copied_at_peak: int
+    copied_at_first: int
     sampled_s: float
     bytes_per_s: float = 0.0
     step_s: float = _STATS_AGE_S
@@ -68,7 +70,7 @@ class _Trend:
         return self.is_known or lost >= max((copied - self.copied_at_peak) / 2, self.noise_bytes)
 
     def may_be_receiving(self, copied: int) -> bool:
-        return self.is_receiving(copied) or copied - self.copied_at_peak < _PROOF_FACTOR * self.noise_bytes
+        return self.is_receiving(copied) or copied - self.copied_at_first < _PROOF_FACTOR * self.noise_bytes
 
     @property
     def is_about_to_fill(self) -> bool:
@@ -90,6 +92,7 @@ class SnapshotDiskWatch:
     observation: Observation | None = None
     saves_rollback_data: bool = False
     _trends: dict[object, _Trend] = field(default_factory=dict)
+    _separate: set[object] = field(default_factory=set)
     _copied_bytes: int = 0
     _size_bytes: float = math.inf
     _rollback_bytes: int = 0
@@ -98,9 +101,19 @@ class SnapshotDiskWatch:
 
     @classmethod
     async def open(
-        cls, engine: Engine, hosts: Hosts, cluster: Cluster, repository: str, *, saves_rollback_data: bool = False
+        cls,
+        engine: Engine,
+        hosts: Hosts,
+        cluster: Cluster,
+        repository: str,
+        *,
+        saves_rollback_data: bool = False,
+        running: str = "",
     ) -> SnapshotDiskWatch:
-        """Find out where the repository is, and take the first sample. Raises EngineError."""
+        """Find out where the repository is, and take the first sample. Raises EngineError.
+
+        `running`: the snapshot's name, if it has started already.
+        """
         found = await inspect_repositories(engine, hosts, cluster.nodes, repository)
         if (storage := found.get(repository)) is None:
             return cls(engine, hosts, cluster, repository)
@@ -109,6 +122,7 @@ class SnapshotDiskWatch:
         if all(copy.size_bytes is not None for copy in observation.shards if copy.primary and copy.is_serving):
             watch._size_bytes = sum_primary_bytes(observation, [index.name for index in observation.indices])
         watch._rollback_bytes = sum_rollback_bytes(observation, storage.places) if saves_rollback_data else 0
+        watch._copied_bytes = (running and await fetch_copied_bytes(engine, running)) or 0
         watch._sample_data_disks({node.name: node.disks for node in observation.nodes})
         for node, place in list(storage.places.items())[:1]:
             watch._sample_place(node, place.disk)
@@ -181,9 +195,23 @@ class SnapshotDiskWatch:
             place = self.storage.places.get(name)
             for position, disk in enumerate(own):
                 is_known = place is not None and place.is_on_data_disk and place.disk.total_bytes == disk.total_bytes
+                key = name, position
+                if key not in self._trends and not is_known and self._is_separate(disk):
+                    self._separate.add(key)
+                if key in self._separate:
+                    continue
                 room = measure_room_bytes(disk, settings) - (self._rollback_bytes if is_known else 0)
                 label = f"the data disk of {quote_name(name)}"
-                self._add_sample((name, position), label, disk, room, is_known=is_known, is_data_disk=True)
+                self._add_sample(key, label, disk, room, is_known=is_known, is_data_disk=True)
+
+    def _is_separate(self, disk: Disk) -> bool:
+        """An exported directory has the size of its disk, and the volumes of one pool have the same free space."""
+        margin = _SIMILAR_SHARE * disk.total_bytes
+        return bool(self.storage.places) and all(
+            abs(place.disk.total_bytes - disk.total_bytes) > margin
+            and abs(place.disk.available_bytes - disk.available_bytes) > margin
+            for place in self.storage.places.values()
+        )
 
     async def _sample_repository(self) -> None:
         """Ask one host, because the engine reports only data disks."""
@@ -209,7 +237,7 @@ class SnapshotDiskWatch:
             self._trends[key].add_sample(room, copied, now_s)
         else:
             noise = _NOISE_SHARE * disk.total_bytes
-            self._trends[key] = _Trend(label, noise, is_known, is_data_disk, room, room, copied, now_s)
+            self._trends[key] = _Trend(label, noise, is_known, is_data_disk, room, room, copied, copied, now_s)
 
     def _describe_danger(self, trend: _Trend) -> str:
         limit = "its high watermark" if trend.is_data_disk else "its capacity"
@@ -221,6 +249,11 @@ class SnapshotDiskWatch:
             f"Shardlift canceled it, because {trend.label} had lost {lost} since its start, and had only "
             f"{format_size(max(trend.room_bytes, 0))} left below {limit}"
         )
+
+
+async def fetch_copied_bytes(engine: Engine, name: str) -> int | None:
+    """Return None if the snapshot is not running."""
+    return next((entry.done_bytes for entry in await engine.list_running_snapshots() if entry.name == name), None)
 
 
 def _select_indices(names: Collection[str], patterns: str) -> set[str]:

@@ -107,6 +107,7 @@ class SnapshotService:
         self._lister = SnapshotLister(store, snapshot_store)
         self._watches = BackgroundWatches(backend)
         self._logged_errors: dict[str, str] = {}
+        self._last_scheduled: dict[str, str] = {}
 
     @needs_permission(Permission.INTERNAL)
     async def close(self) -> None:
@@ -149,7 +150,8 @@ class SnapshotService:
                 raise
             cause = await explain_vanished_snapshot(engine, ref)
             raise NotFoundError(f"the snapshot {ref} has started, but {cause}", remedy="fix the cause") from None
-        await self._raise_if_canceled(cluster, ref)  # a canceled snapshot is briefly listed as failed
+        if found.state is not SnapshotState.SUCCESS:  # a canceled snapshot is briefly listed as failed
+            await self._raise_if_canceled(cluster, ref)
         return found
 
     async def _raise_if_canceled(self, cluster: Cluster, name: str) -> None:
@@ -335,14 +337,21 @@ class SnapshotService:
 
     @needs_permission(Permission.INTERNAL)
     async def take_due_snapshots(self, site: str | None = None) -> None:
-        """Take all scheduled snapshots that are due. The next call retries any that fail or are blocked by a task."""
+        """Take all scheduled snapshots that are due. The next call retries any that fail or are blocked by a task.
+
+        One stays due while it could fill a data disk, so that the next process watches it, or takes it again.
+        """
         for schedule in await self._snapshot_store.list_schedules(site):
             due = schedule.settings.get_last_due_time(self._clock.now())
             if due <= schedule.until:
                 continue
+            name = f"{schedule.settings.prefix}-{due:%Y%m%d-%H%M}"
             try:
-                await self._take_scheduled_snapshot(schedule, f"{schedule.settings.prefix}-{due:%Y%m%d-%H%M}")
-                await self._snapshot_store.advance_schedule(schedule.cluster_id, due)
+                if self._last_scheduled.get(schedule.cluster_id) != name:
+                    await self._take_scheduled_snapshot(schedule, name)
+                    self._last_scheduled[schedule.cluster_id] = name
+                if not self._watches.is_data_disk_at_risk(schedule.cluster_id, name):
+                    await self._snapshot_store.advance_schedule(schedule.cluster_id, due)
                 self._logged_errors.pop(schedule.cluster_id, None)
             except Exception as error:  # noqa: BLE001  (one cluster must not hold up the others)
                 if self._logged_errors.get(schedule.cluster_id) != str(error):
@@ -360,6 +369,7 @@ class SnapshotService:
             existing = (await engine.fetch_snapshots(repository, [name], indices=False)).get(name)
             if existing is not None and not existing.foreign:
                 await self._starter.record_start(cluster, existing)  # a crash has followed its start
+                await self._watch_if_running(cluster, engine, existing)
                 return
             await self._delete_expired_snapshots(lease, cluster, engine, repository)
             order = SnapshotOrder(repository, name, SnapshotNote(automatic=True), schedule.settings.indices)
@@ -400,6 +410,12 @@ class SnapshotService:
         self._watches.start(watch, order.name)
         return replace(snapshot, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, order.name))
 
+    async def _watch_if_running(self, cluster: Cluster, engine: Engine, snapshot: ObservedSnapshot) -> None:
+        if snapshot.state is SnapshotState.RUNNING:
+            hosts, name = self._backend.get_cluster_driver(cluster), snapshot.name
+            watch = await SnapshotDiskWatch.open(engine, hosts, cluster, snapshot.repository, running=name)
+            self._watches.start(watch, name)
+
     async def _create_during_approval_wait(
         self, cluster: Cluster, task_id: str, name: str, description: str, indices: str
     ) -> Snapshot:
@@ -408,8 +424,7 @@ class SnapshotService:
             skipped = await requester.start(task_id, name, description, indices)
             if not (found := await find_snapshots_by_name(cluster, engine, name)):
                 raise EngineError(f"the snapshot {name} was deleted as soon as it had started", remedy="try again")
-            hosts = self._backend.get_cluster_driver(cluster)
-            self._watches.start(await SnapshotDiskWatch.open(engine, hosts, cluster, found[0].repository), name)
+            await self._watch_if_running(cluster, engine, found[0])
             described = await self._describe_with_indices(cluster, engine, found[0])
             return replace(described, skipped=skipped, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, name))
 

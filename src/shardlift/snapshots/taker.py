@@ -175,7 +175,7 @@ class SnapshotTaker:
             hosts = self.starter.backend.get_cluster_driver(self.cluster)
             saves = await self._saves_rollback_data(request)
             watch = await SnapshotDiskWatch.open(
-                self.engine, hosts, self.cluster, request.repository, saves_rollback_data=saves
+                self.engine, hosts, self.cluster, request.repository, saves_rollback_data=saves, running=request.name
             )
             self._watches[request.id] = watch
         copied = next((entry.done_bytes for entry in running if entry.name == request.name), 0)

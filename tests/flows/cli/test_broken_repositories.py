@@ -1,11 +1,14 @@
 """A command exits with code 0 only if the repositories that worked before still work."""
 
 import io
+from unittest.mock import AsyncMock
 
 import pytest
 
+from shardlift.errors import EngineError
 from shardlift.simulator import snapshots
 from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.engine import SimEngine
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +49,22 @@ def test_repository_that_fails_on_the_new_version_needs_an_operator_until_it_wor
     failing_versions.clear()
     assert get_state(shop) != "needs_operator"
     assert shop(*UPGRADE, "--if-needed")[0] == 0
+
+
+def test_repository_that_the_account_may_not_verify_counts_as_repaired_once_it_is_listed(shop, monkeypatch):
+    listing, is_repaired = SimEngine.list_snapshots, False
+
+    async def list_snapshots(engine, *arguments):
+        if not is_repaired and any(str(node.version) == "3.4.0" for node in await engine.fetch_nodes()):
+            raise EngineError("repository_exception", status=500)
+        return await listing(engine, *arguments)
+
+    monkeypatch.setattr(SimEngine, "list_snapshots", list_snapshots)
+    monkeypatch.setattr(SimEngine, "verify_repository", AsyncMock(side_effect=EngineError("denied", status=403)))
+    assert shop("snapshot", "create", "shop", "--name", "first")[0] == 0
+    assert shop(*UPGRADE, "--no-snapshot")[0] == 1
+    is_repaired = True
+    assert get_state(shop) != "needs_operator"
 
 
 @pytest.mark.usefixtures("failing_versions")

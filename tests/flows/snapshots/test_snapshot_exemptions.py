@@ -7,6 +7,7 @@ import pytest
 from shardlift.errors import RefusedError
 from shardlift.model import SnapshotState, Strategy, SubStep, TaskStatus
 from shardlift.simulator import snapshots
+from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.clusters.worlds import OLD, Crash
 from tests.support.tasks.full_restarts import DOWNTIME
 from tests.support.tasks.slow_snapshots import fail_snapshots, repair_snapshots, slow_down_snapshots
@@ -105,3 +106,15 @@ async def test_snapshot_that_lacks_an_older_index_is_not_fresh(lab) -> None:
     await lab.run_tasks()
     assert "lacks" in (await lab.reload_task(task)).fail_message
     assert lab.get_versions() == {str(OLD.version)}
+
+
+@pytest.mark.slow
+async def test_index_that_is_restored_during_each_snapshot_causes_only_one_more(lab) -> None:
+    def restore_an_index(*point: str) -> None:
+        if point[:2] == ("after", "take_snapshot") and (number := len(lab.world.snapshots)) < 5:
+            lab.world.create_index(IndexSpec(f"restored-{number}", 1, 1, MIB, {"index.creation_date": "1000"}))
+
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    lab.fault = restore_an_index
+    await lab.finish_upgrade(task)
+    assert len(lab.world.snapshots) == 2

@@ -1,14 +1,18 @@
 """A snapshot of Shardlift's never fills a data disk, and no task destroys a repository."""
 
 import asyncio
+from collections import Counter
+from unittest.mock import AsyncMock
 
 import pytest
 
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.model import SnapshotState, Strategy, TaskStatus, WaitKind
+from shardlift.model import SnapshotSettings, SnapshotState, Strategy, TaskStatus, WaitKind
 from shardlift.model.restore import RestoreOptions
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator.entities import MIB, IndexSpec, SimRepository
+from shardlift.snapshots.taker import SnapshotTaker
+from shardlift.store.snapshots import SnapshotStore
 from tests.support.tasks.full_restarts import DOWNTIME
 
 VIRTUAL_TIME = True
@@ -148,6 +152,81 @@ async def test_end_of_the_process_cancels_a_manual_snapshot_that_could_fill_a_di
     tight.world.repository.is_visible = False
     await tight.service.snapshots.create(tight.cluster, "manual")
     await tight.service.stop_snapshot_watches()
+    assert not tight.world.snapshots
+
+
+@pytest.mark.slow
+async def test_watch_that_starts_late_still_cancels_in_time(tight, monkeypatch) -> None:
+    tight.world.repository.is_visible = False
+    leave_room(tight, 9 * GIB)
+    task = await tight.submit_upgrade(Strategy.IN_PLACE)
+    with monkeypatch.context() as killed:
+        killed.setattr(SnapshotTaker, "cancel_unwatched", AsyncMock())
+        async with tight.run_tasks_in_background():
+            while tight.world.repository.measure_used_bytes(tight.world.now_s) < 7 * GIB:
+                await tight.clock.sleep(1)
+                tight.world.advance()
+    assert await measure_peak_percent(tight, tight.run_tasks()) < 90
+    assert (await tight.reload_task(task)).status is TaskStatus.FAILED
+
+
+@pytest.mark.slow
+async def test_snapshot_to_a_known_separate_mount_outlives_other_writes_and_the_process(tight) -> None:
+    node = tight.world.nodes[tight.world.repository.node]
+    leave_room(tight, 200 * MIB)
+    tight.world.repository = SimRepository()
+    await tight.service.snapshots.create(tight.cluster, "elsewhere")
+    for _ in range(15):
+        node.filler_bytes += 200 * MIB
+        await tight.clock.sleep(1)
+    await tight.service.stop_snapshot_watches()
+    assert "elsewhere" in tight.world.snapshots
+
+
+@pytest.mark.slow
+async def test_freed_space_does_not_put_a_cleared_disk_at_risk_again(tight) -> None:
+    node = tight.world.nodes[tight.world.repository.node]
+    tight.world.repository = SimRepository(is_visible=False)
+    await tight.service.snapshots.create(tight.cluster, "elsewhere")
+    await tight.clock.sleep(30)
+    node.filler_bytes -= MIB
+    await tight.clock.sleep(10)
+    assert not (await tight.service.snapshots.load(tight.cluster, "elsewhere")).needs_watch
+
+
+@pytest.mark.slow
+async def test_watch_of_a_manual_snapshot_spares_the_master(tight) -> None:
+    leave_room(tight, 100 * MIB)
+    tight.world.repository = SimRepository(is_visible=False)
+    await tight.service.snapshots.create(tight.cluster, "elsewhere")
+    await tight.clock.sleep(50)
+    reads = Counter()
+    tight.interceptor.read_fault = lambda *point: reads.update(point)
+    await tight.clock.sleep(30)
+    assert 0 < 3 * reads["snapshot_runs"] < reads["data_disks"]
+
+
+async def start_scheduled_snapshot(lab) -> None:
+    lab.world.repository.is_visible = False
+    await lab.service.snapshots.configure(lab.cluster, SnapshotSettings(enabled=True, automatic=True))
+    await lab.clock.sleep(86400)
+    await lab.service.snapshots.take_due_snapshots()
+    assert lab.world.snapshotting
+
+
+@pytest.mark.slow
+async def test_scheduled_snapshot_that_ends_with_its_process_stays_due(tight) -> None:
+    await start_scheduled_snapshot(tight)
+    await tight.service.stop_snapshot_watches()
+    (schedule,) = await SnapshotStore(tight.service.store.database).list_schedules()
+    assert schedule.until < schedule.settings.get_last_due_time(tight.clock.now())
+
+
+@pytest.mark.slow
+async def test_scheduled_snapshot_that_does_not_fit_is_not_repeated(tight) -> None:
+    await start_scheduled_snapshot(tight)
+    await tight.clock.sleep(200)
+    await tight.service.snapshots.take_due_snapshots()
     assert not tight.world.snapshots
 
 

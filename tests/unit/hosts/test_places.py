@@ -30,7 +30,7 @@ def test_missing_directory_behind_a_link_is_described_by_its_nearest_parent(tmp_
     output = subprocess.check_output(["sh", "-c", script, "sh", path, tmp_path / "my data"])
     place = parse_places(AgentResponse(output))[path]
     assert (place.is_on_data_disk, place.disk.total_bytes) == (True, shutil.disk_usage(tmp_path).total)
-    assert AgentResponse(output).get_row("directory", 7)[-1] == str(tmp_path / "my data" / "new" / "repository")
+    assert place.real_path == str(tmp_path / "my data" / "new" / "repository")
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def parse_places(response: AgentResponse, unit: str = "") -> dict[str, Place]:
             volatility = Volatility.NODE_DATA
         remedy = _advise_move(row.path, unit if volatility is Volatility.PROCESS else "") if volatility else ""
         is_on_data_disk = any(path.device == row.device for path in data)
-        places[row.path] = Place(row.path, row.disk, is_on_data_disk, volatility, remedy)
+        places[row.path] = Place(row.path, row.disk, is_on_data_disk, volatility, remedy, row.real_path)
     return places
 
 

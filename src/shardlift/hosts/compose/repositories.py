@@ -53,7 +53,8 @@ async def inspect_container_directories(
 
 
 def _add_mount_facts(place: Place, container: Container, node: ComposeNode) -> Place:
-    mount, copy = container.find_mount(place.path), name_copy(node.service)
+    mount = container.find_mount(place.real_path) or container.find_mount(place.path)
+    copy = name_copy(node.service)
     if mount is None:
         remedy = advise_mount(container.name, place.path, copy, node.user)
         return replace(place, volatility=Volatility.CONTAINER, remedy=remedy)

@@ -21,6 +21,7 @@ from shardlift.planning.reindex.role_patterns import (
     adapt_pattern,
     fill_variables,
     has_variables,
+    is_regex,
     list_variable_values,
     match_pattern,
 )
@@ -75,6 +76,8 @@ class _Renaming:
     engine: EngineKind
 
     def iter_role_obstacles(self, grants: Sequence[IndexGrant]) -> Iterator[CopyObstacle]:
+        if not any(map(self._may_apply, grants)):
+            return
         for patterns in self._iter_patterns(grants):
             if grant := self._find_gained_grant(patterns):
                 yield self._report_gain(grant, patterns[grant])
@@ -92,6 +95,13 @@ class _Renaming:
             f"{self._describe_match(grant, grant.pattern)} for the API key {quote_name(key.id)}",
             "correct the key's role descriptors or its owner's roles, and then update the key; or invalidate it",
         )
+
+    def _may_apply(self, grant: IndexGrant) -> bool:
+        """Rule out an unrelated pattern at once, because trying each value of its variables is slow."""
+        if is_regex(grant.pattern) or not has_variables(grant.pattern, self.engine):
+            return True
+        widest = fill_variables(grant.pattern, "*")
+        return any(self._match(widest, name) for name in (self.new, self.old.name, *self.old.aliases))
 
     def _iter_patterns(self, grants: Sequence[IndexGrant]) -> Iterator[dict[IndexGrant, str]]:
         """Yield the pattern of each grant, once for each value of the role's variables."""
@@ -143,7 +153,7 @@ class _Renaming:
         if grant.is_built_in:
             remedy = advise(
                 "the role is built in, so reindex the index manually under a name that the pattern does not match, as "
-                "`shardlift docs rebuilds#alternatives` describes"
+                "`shardlift docs rebuilds#alternatives` describes; or delete it, if you no longer need it"
             )
         evidence = f"in the role {quote_name(grant.role)}, {self._describe_match(grant, pattern)}"
         return CopyObstacle("a role would gain access through its new name", evidence, remedy)

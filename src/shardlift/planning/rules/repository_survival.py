@@ -29,14 +29,15 @@ def repositories_survive(rule_input: RuleInput) -> Iterator[Finding]:
     This needs host access. Without it, the rule warns before a single node's container is recreated. A revert, a
     rollback and the replacement of a lost host are never refused for this, but report a loss.
     """
-    has_compose_check = any(report.installed.kind == "compose" for report in rule_input.hosts.values())
+    compose_hosts = (report for report in rule_input.hosts.values() if report.installed.kind == "compose")
+    has_compose_finding = any(finding.severity is Severity.BLOCK for host in compose_hosts for finding in host.findings)
     for repository, storage in rule_input.repository_storage.items():
         if repository == DEFAULT_DIRECTORY or not storage.has_snapshots:
             continue
         if not storage.places:
             yield from _warn_about_unexamined_container(rule_input, repository)
         for node, place in list_doomed_places(rule_input, repository).items():
-            if not (has_compose_check and place.volatility is Volatility.CONTAINER):  # that one saves other files too
+            if not (has_compose_finding and place.volatility is Volatility.CONTAINER):  # that saves other files too
                 unregister = request("DELETE _snapshot/{}", repository)
                 yield blocks(
                     node,
