@@ -34,6 +34,9 @@ CHANGED_BEHAVIOR = {
     "A broken repository or service exits with code 1": "tests/flows/cli/test_broken_repositories.py",
     "A restore guesses no source, and stores no repository": "tests/flows/cli/test_cli_repositories.py",
     "An ISM policy that may be hidden counts as unknown": "tests/unit/restores/test_restored_policies.py",
+    "A rebuild must not widen access": "tests/unit/planning/test_exposure.py",
+    "A rebuild keeps the original if the copy lacks even one value": "tests/unit/reindex/test_indexed_values.py",
+    "A rebuild replaces only the listed indices": "tests/unit/cli/test_rebuild_prompts.py",
     "Only the owner sees the output of hooks, host commands and scripts": "tests/flows/server/test_secret_arguments.py",
 }
 

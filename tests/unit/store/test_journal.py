@@ -300,6 +300,7 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
     policy = Policy(canary=True, windows=(Window.parse("mon 01:00-02:00"),), by_hand=True)
     options = {"agency": "a", "upgrade_type": "cross", "batch_size": 2, "policy": policy, "rehearse": False}
     options |= {"ignore_rules": ("known_faults",), "accepted_findings": ("0123",), "repository": "backups"}
+    options |= {"confirmed_indices": ("books",)}
     flags = dict.fromkeys((*RULE_FLAGS, "needs_batches", "snapshot", "reindex", "system_indices"), True)
     request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, **options, **flags)
     unset = [field.name for field in fields(request) if getattr(request, field.name) == field.default]
@@ -315,6 +316,7 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
         "via",
         "reindex",
         "system_indices",
+        "confirmed_indices",
     }
     assert {name: getattr(intent, name) for name in options} == {name: getattr(request, name) for name in options}
 
