@@ -56,6 +56,9 @@ _DELETED = f"{_RESTORES}test_restoring_indices_creates_only_their_dependencies"
 _DAMAGED = f"{_RESTORES}test_damaged_index_is_replaced_after_safety_snapshot"
 _ILM = f"{_RESTORES}test_ilm_is_suspended_only_for_indices_it_would_delete"
 _ISM_REBUILD, _ISM_RESTORE = "unit/reindex/test_ism_handover.py::", "unit/restores/test_restored_policies.py::"
+_PRIVATE_TMP = (
+    "long/hosts/test_repository_places.py::test_repository_in_the_private_tmp_survives_with_the_printed_remedy"
+)
 _EXISTING = "long/engines/test_existing_problems.py::"
 _SKIPPED = "long/hosts/test_diagnosis.py::test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps"
 _PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_data_requires_installed_version"
@@ -206,6 +209,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "repositories._advise_choice": VerifiedRemedy(
         1, "real/hosts/test_default_elasticsearch.py::test_auto_configured_node_is_upgraded_and_rolled_back"
     ),
+    "repository_survival.repositories_survive": VerifiedRemedy(1, _PRIVATE_TMP),
     "runbook._build_snapshot_action": VerifiedRemedy(1, _RUNBOOK),
     "runbook._iter_last_copy_actions": VerifiedRemedy(1, _RUNBOOK),
     "runbook._build_setting_action": VerifiedRemedy(1, _RUNBOOK),
@@ -262,6 +266,12 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, f"{_PRINTED}test_config_backup_survives_repeated_commands"
     ),
     "recovery_note.build_recovery_note": UnverifiedRemedy(1, "no test pastes the start of a dependent unit"),
+    "places._advise_move": VerifiedRemedy(3, _PRIVATE_TMP),
+    "breakages._build_step": VerifiedRemedy(
+        3,
+        "long/hosts/test_broken_units.py::test_printed_commands_explain_and_start_a_broken_unit",
+        but="the verification of a repository, which Shardlift also sends itself",
+    ),
     "scripts.build_script": VerifiedRemedy(1, _LINE),
     "manual_upgrade.build_download_and_stop_commands": VerifiedRemedy(
         1, "long/hosts/test_printed_line.py::test_printed_downtime_commands_download_stop_and_start_in_order"
@@ -315,6 +325,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "containers.advise_mount": VerifiedRemedy(
         2, f"{_COMPOSE}test_refusals.py::test_data_inside_container_blocks_upgrade"
+    ),
+    "repositories._add_mount_facts": VerifiedRemedy(
+        2, f"{_COMPOSE}test_volatile_repositories.py::test_snapshots_on_a_tmpfs_survive_with_the_printed_remedy"
     ),
     "dashboards._wait_until_ready": VerifiedRemedy(
         1, f"{_COMPOSE}test_faults.py::test_dashboards_startup_failure_leaves_nodes_upgraded"

@@ -44,7 +44,7 @@ def repositories_survive(rule_input: RuleInput) -> Iterator[Finding]:
                     reason=f"repository {quote_name(repository)} {describe_loss(place)}",
                     evidence=f"its snapshots are in {quote_name(place.path)}",
                     remedy=advise(
-                        "{}; or send `{}`, and lose its snapshots", advise_saving(rule_input, place), unregister
+                        "{}; or send {} and lose its snapshots", advise_saving(rule_input, place), unregister
                     ),
                 )
 

@@ -50,6 +50,7 @@ _COMMANDS = {
     "--host-command": "shardlift upgrade CLUSTER --to VERSION --host-command COMMAND",
     "--insecure": "shardlift cluster adopt CLUSTER URL --insecure",
     "--rehearse": "shardlift check CLUSTER --to VERSION --rehearse",
+    "--snapshot": "shardlift upgrade CLUSTER --to VERSION --snapshot",
     "--upgrade": "shardlift cluster role ENGINE --upgrade",
     "--via": "shardlift upgrade CLUSTER --to VERSION --via {}",
 }
