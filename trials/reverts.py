@@ -48,6 +48,10 @@ class RevertTrial(Trial):
             self._broken.folder.opened_by = None
         self.invariants.handle_event(line)
 
+    @property
+    def aborts_at_canary(self) -> bool:
+        return super().aborts_at_canary and not self._is_only_delayed
+
     def build_driver(self, interceptor: Interceptor) -> RevertingDriver:
         return RevertingDriver(self.world, self.images, interceptor)
 
