@@ -25,10 +25,11 @@ def test_repository_in_the_private_tmp_survives_with_the_printed_remedy(rack, tm
     books.request("PUT", "/_snapshot/volatile/only-copy?wait_for_completion=true").raise_for_status()
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         restart = ("restart", "books", "--downtime", "--no-rehearse")
-        (finding,) = json.loads(run_cli_command(fast_home, *restart, "--json", code=3))["findings"]
+        error = json.loads(run_cli_command(fast_home, *restart, "--json", code=3))
+        (finding,) = error["findings"]
         assert finding["rule"] == "repositories_survive"
 
-        rack.run("h1", finding["commands"][0])
+        rack.run("h1", error["commands"][0])
         (location,) = re.findall(r"Add (\S+) to path.repo", finding["remedy"])
         rack.run("h1", f"sudo sed -i '/^path.repo/s,/tmp/backups,{location},' /etc/opensearch/opensearch.yml")
         books.request("DELETE", "/_snapshot/volatile").raise_for_status()
