@@ -246,7 +246,7 @@ class SnapshotDiskWatch:
         )
         lost = format_size(trend.peak_bytes - trend.room_bytes)
         return (
-            f"Shardlift canceled it, because {trend.label} had lost {lost} since its start, and had only "
+            f"Shardlift canceled it, because {trend.label} had just lost {lost}, and had only "
             f"{format_size(max(trend.room_bytes, 0))} left below {limit}"
         )
 

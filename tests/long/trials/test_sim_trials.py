@@ -140,6 +140,9 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         4_000_143,
         4_000_177,
         4_000_375,
+        9_000_007,
+        9_000_014,
+        9_000_138,
     ],
     ids=[
         "the wait for requests ends",
@@ -170,6 +173,9 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a rejection fails",
         "an abort ends a long wait",
         "a node is down beside a held canary",
+        "a snapshot fills a data disk",
+        "a repository is inside a container",
+        "a repair waives the snapshot",
     ],
 )
 @pytest.mark.long_cases(
