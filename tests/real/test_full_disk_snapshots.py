@@ -94,6 +94,7 @@ def find_repository(node: Node) -> Path:
     return repository
 
 
+@pytest.mark.long
 def test_with_host_access_a_snapshot_that_cannot_fit_is_refused_or_omitted(node: Node) -> None:
     fill_disk(node)
     with write_and_watch(node):
@@ -106,7 +107,10 @@ def test_with_host_access_a_snapshot_that_cannot_fit_is_refused_or_omitted(node:
     assert "the last way back" in run_command(node.home, "task finalize small")[1]
 
 
-@pytest.mark.parametrize("command", [f"upgrade small --to {NEW} --downtime --by-hand", "snapshot create small"])
+@pytest.mark.long_cases("manual")
+@pytest.mark.parametrize(
+    "command", [f"upgrade small --to {NEW} --downtime --by-hand", "snapshot create small"], ids=["upgrade", "manual"]
+)
 def test_without_host_access_the_snapshot_is_canceled_in_time(node: Node, tmp_path: Path, command: str) -> None:
     fill_disk(node)
     definition = {"type": "fs", "settings": {"location": str(find_repository(node))}}
@@ -118,6 +122,7 @@ def test_without_host_access_the_snapshot_is_canceled_in_time(node: Node, tmp_pa
     assert run_command(tmp_path, "snapshot list small")[0] == 0
 
 
+@pytest.mark.long
 def test_explicit_snapshot_that_fails_stops_the_upgrade_and_leads_to_its_cause(node: Node) -> None:
     node.client.put("/books/_doc/1", json={"text": "first"}).raise_for_status()
     (find_repository(node) / "indices").mkdir()  # it belongs to root, so only the verification passes
