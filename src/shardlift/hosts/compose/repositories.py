@@ -60,10 +60,11 @@ def _add_mount_facts(place: Place, container: Container, node: ComposeNode) -> P
         return replace(place, volatility=Volatility.CONTAINER, remedy=remedy)
     if place.volatility is None:
         return place
-    # `docker cp` cannot read a tmpfs, and a stop would empty it.
-    steps = command(
-        "mkdir {} && docker exec {} tar -C {} -cf - . | tar -C {} -xf - && sudo chown -R {} {}",
-        *(copy, container.name, place.path, copy, node.user, copy),
+    # `docker cp` cannot read a tmpfs, a stop would empty it, and the image may have no tar.
+    root = command('"/proc/$(docker inspect -f {} {})/root"', "{{.State.Pid}}", container.name)
+    source = root + command("{}", f"{place.real_path}/.")
+    steps = (
+        command("mkdir {} && sudo cp -a ", copy) + source + command(" {} && sudo chown -R {} {}", copy, node.user, copy)
     )
     remedy = advise(
         "while no snapshot is running, run `{}`, mount `{}` in place of any tmpfs there, and recreate the container",

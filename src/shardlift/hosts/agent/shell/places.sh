@@ -5,7 +5,7 @@ describe_places() { # KIND PATH ...: print KIND PATH DEVICE BLOCK_SIZE BLOCKS AV
     as_engine timeout 10 sh -c 'kind=$1 && shift && for path; do
             known=$path rest=
             until test -e "$known"; do rest=/${known##*/}$rest known=$(dirname -- "$known"); done
-            real=$(cd "$known" && pwd -P) || continue
+            real=$(readlink -f -- "$known") || continue
             sizes=$(stat -f -c "%S	%b	%a	%T" "$real") && device=$(stat -c %d "$real") || continue
             printf "%s\t%s\t%s\t%s\t%s\n" "$kind" "$path" "$device" "$sizes" "${real%/}$rest"
         done' sh "$@" 2>/dev/null
