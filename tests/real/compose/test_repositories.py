@@ -1,35 +1,13 @@
-"""Test that an upgrade keeps the snapshots of a real node whose repository was inside its container."""
+"""Test that an upgrade does not recreate a container that has snapshots in its own file system."""
 
-import re
-import subprocess
-
-from tests.support.compose.examples import NEW, start_opensearch
-from tests.support.compose.projects import NAME, SampleProject
-from tests.support.engine.secured import UPGRADE_ACCOUNT
-
-UPGRADE = ("upgrade", NAME, "--to", NEW, "--downtime", "--no-rehearse")
+from tests.support.compose.examples import write_fake_node
+from tests.support.compose.projects import SampleProject
+from tests.support.compose.refusals import UPGRADE, assert_command_refused
 
 
-def test_snapshots_inside_the_container_survive_with_the_printed_remedy(project: SampleProject) -> None:
-    start_opensearch(project, "data", settings={"path.repo": "/usr/share/opensearch/backups"})
-    project.request("PUT", "/deleted/_doc/1?refresh=true", {"text": "only in the snapshot"}).raise_for_status()
-    project.adopt("--user", UPGRADE_ACCOUNT[0])
-    assert "path.repo is inside the container" in " ".join(project.run("check", *UPGRADE[1:5]).split())
-    repository = {"type": "fs", "settings": {"location": f"shardlift-{NAME}"}}
-    project.request("PUT", "/_snapshot/shardlift", repository).raise_for_status()
-    project.request("PUT", "/_snapshot/shardlift/only-copy?wait_for_completion=true").raise_for_status()
-    project.request("DELETE", "/deleted").raise_for_status()
-
-    refusal = project.assert_refused("a snapshot repository is inside the container", *UPGRADE)
-    (command,) = re.findall(r"mkdir .*? chown -R \S+ [\w./-]+", refusal)
-    (volume,) = re.findall(r"`(\./\S+:/\S+)`", refusal)
-    subprocess.run(command.replace("sudo ", ""), shell=True, cwd=project.directory, check=True)
-    project.replace("    volumes:\n", f"    volumes:\n      - {volume}\n")
+def test_snapshot_inside_the_container_blocks_the_upgrade(project: SampleProject) -> None:
+    write_fake_node(project)
     project.start_services()
-
-    project.run(*UPGRADE)
-    names = [snapshot["name"] for snapshot in project.run_json("snapshot", "list", NAME)["snapshots"]]
-    assert [name.partition("-")[0] for name in names] == ["before", "only"]
-    restore = {"indices": "deleted", "include_global_state": False}
-    project.request("POST", "/_snapshot/shardlift/only-copy/_restore?wait_for_completion=true", restore)
-    assert project.request("GET", "/deleted/_doc/1").json()["found"]
+    project.run_compose("exec", "-T", "search", "sh", "-c", "mkdir /tmp/backups && touch /tmp/backups/snap-a.dat")
+    project.adopt()
+    assert_command_refused(project, "a snapshot repository is inside the container", *UPGRADE, "--no-snapshot")

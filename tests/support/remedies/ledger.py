@@ -327,7 +327,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         2, f"{_COMPOSE}test_refusals.py::test_data_inside_container_blocks_upgrade"
     ),
     "repositories._add_mount_facts": VerifiedRemedy(
-        5, f"{_COMPOSE}test_volatile_repositories.py::test_snapshots_on_a_tmpfs_survive_with_the_printed_remedy"
+        5, f"{_COMPOSE}test_repositories_in_containers.py::test_snapshots_on_a_tmpfs_survive_with_the_printed_remedy"
     ),
     "dashboards._wait_until_ready": VerifiedRemedy(
         1, f"{_COMPOSE}test_faults.py::test_dashboards_startup_failure_leaves_nodes_upgraded"
