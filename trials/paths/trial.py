@@ -7,7 +7,6 @@ from pathlib import Path
 from shardlift.admission.admission import RequestDeadline
 from shardlift.background.loops import Loops
 from shardlift.errors import NotFoundError
-from shardlift.jobs.operations import OperationStatus
 from shardlift.model import (
     Gates,
     Image,
@@ -23,6 +22,7 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.requests import UpgradeKind, UpgradeRequest
+from shardlift.operations import OperationStatus
 from shardlift.planning.paths.versions import find_index_version_problem
 from shardlift.service.service import Service
 from shardlift.simulator.interceptors import Interceptor

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from shardlift.background.loops import Loops
-from shardlift.jobs.operations import OperationStatus
 from shardlift.model import ReindexPlan
 from shardlift.model.rebuilt_names import get_original_name
+from shardlift.operations import OperationStatus
 from shardlift.service.service import Service
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.index_creation import roll_over

@@ -11,11 +11,11 @@ from shardlift.access.permissions import Permission, deny_by_default, needs_perm
 from shardlift.admission.admission import Admission
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
-from shardlift.jobs.operations import Operation, build_job, convert_job_to_operation
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan, Wait, WaitKind
 from shardlift.model.job import Job, JobKind
+from shardlift.operations import Operation, build_job, convert_job_to_operation
 from shardlift.planning.reindex.confirmation import list_unconfirmed
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.marker import RebuildOwner, get_rebuild_marker

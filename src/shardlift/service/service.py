@@ -10,7 +10,6 @@ from shardlift.access.audit import ACCEPTED, format_actor, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.jobs.operations import Operation, Progress
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import (
@@ -38,6 +37,7 @@ from shardlift.model.requests import (
     UpgradeRequest,
 )
 from shardlift.model.values.names import format_name_suggestion
+from shardlift.operations import Operation, Progress
 from shardlift.service.clusters.adoption import AdoptionResult
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.subsystems import Subsystems

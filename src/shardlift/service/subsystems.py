@@ -12,11 +12,11 @@ from shardlift.config.state_dir import load_state_dir_id
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
-from shardlift.jobs.operations import Operations
 from shardlift.model import (
     Task,
     TaskStatus,
 )
+from shardlift.operations import Operations
 from shardlift.polling.membership import MembershipCache
 from shardlift.polling.monitor import Monitor
 from shardlift.polling.runner_detection import RunnerDetector

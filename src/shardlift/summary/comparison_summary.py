@@ -13,7 +13,6 @@ from shardlift.comparison.verdict import (
     format_document_share,
     has_failed,
 )
-from shardlift.jobs.operations import Operation
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import command
 from shardlift.model import Cluster, Image
@@ -30,6 +29,7 @@ from shardlift.model.comparison import (
     sum_total_documents,
 )
 from shardlift.model.job import Job
+from shardlift.operations import Operation
 from shardlift.summary.data import Fact, Step, Summary, SummaryState
 from shardlift.summary.wording import (
     as_advice,

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import BusyError, EngineError, RefusedError
-from shardlift.jobs.operations import OperationStatus
 from shardlift.model import EngineKind, Version
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import RestartRequest
+from shardlift.operations import OperationStatus
 from shardlift.simulator.builder import make_sim_image
 from shardlift.store.copying import pause_restored_tasks
 from tests.support.clusters.state_file import backdate_indices_on_disk

@@ -9,10 +9,10 @@ import pytest
 
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
-from shardlift.jobs.operations import Operation
 from shardlift.model import Image
 from shardlift.model.access import Access
 from shardlift.model.requests import UpgradeRequest
+from shardlift.operations import Operation
 from shardlift.service.clusters.url_check import check_cluster_by_url
 from tests.support.engine.cluster import LocalEngineCluster, clone_images_dir, log_progress, run_real_cluster
 from tests.support.engine.managed_cluster import ManagedCluster, manage_cluster

@@ -13,7 +13,6 @@ from syrupy.assertion import SnapshotAssertion
 from shardlift import model
 from shardlift.access.audit import AuditEntry
 from shardlift.hosts.compose.state import ProjectState
-from shardlift.jobs.operations import Operation
 from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.interruption import Interruption
@@ -21,6 +20,7 @@ from shardlift.model.job import Job
 from shardlift.model.requests import Credentials
 from shardlift.model.system_indices import SavedIndex
 from shardlift.model.time_series import TimeSeries
+from shardlift.operations import Operation
 from shardlift.simulator import entities
 from shardlift.store.audit import AuditRow
 from shardlift.store.journal import SettingChange

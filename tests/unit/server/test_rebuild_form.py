@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.jobs.operations import build_job
 from shardlift.model import Rebuild
 from shardlift.model.job import JobKind
+from shardlift.operations import build_job
 from shardlift.store.jobs import JobStore
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link

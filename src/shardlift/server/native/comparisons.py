@@ -11,10 +11,10 @@ from shardlift.access.permissions import Permission, authorize_as, require_permi
 from shardlift.comparison.gate import list_gate_failures
 from shardlift.comparison.parsers.entries import Skip
 from shardlift.comparison.verdict import build_completion_command
-from shardlift.jobs.operations import convert_job_to_operation
 from shardlift.model.comparison import Change, Example, Omission, Origin, Outcome, Source
 from shardlift.model.job import Job
 from shardlift.model.values import parse_comma_list
+from shardlift.operations import convert_job_to_operation
 from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec

@@ -7,7 +7,7 @@ from pydantic import BeforeValidator, Field
 
 from shardlift.access.permissions import authorize_as
 from shardlift.errors import ShardliftError
-from shardlift.jobs.operations import Operations
+from shardlift.operations import Operations
 from shardlift.server.long_requests import get_stream_limiter, run_until_disconnect
 from shardlift.server.names import IntegerValidator
 from shardlift.server.native.access import CallerDep

@@ -6,12 +6,12 @@ from typing import Any
 
 from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.jobs.operations import convert_job_to_operation
 from shardlift.messages.formatting import format_duration
 from shardlift.model import Cluster, Task
 from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
 from shardlift.model.job import Job
+from shardlift.operations import convert_job_to_operation
 from shardlift.planning.estimates.initial_estimate import estimate_batch_durations_s
 from shardlift.server.web.rendering import PageContent, render_content, render_standalone_html
 from shardlift.server.web.views import history

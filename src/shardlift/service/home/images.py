@@ -11,8 +11,8 @@ from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.extras import Extras, identify_extra_file
-from shardlift.jobs.operations import Progress
 from shardlift.model import EngineKind, Image
+from shardlift.operations import Progress
 from shardlift.releases.references import resolve_release_reference
 lazy from shardlift.images.releases import fetch_published_releases, select_newer_releases
 lazy from shardlift.images.store import ImageStore

@@ -21,7 +21,6 @@ from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedErr
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import AgentMismatchError
-from shardlift.jobs.operations import build_job
 from shardlift.messages.formatting import format_names, format_release, format_size
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, Image, Node, Observation, ObservedNode, Wait, WaitKind
@@ -30,6 +29,7 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.observation import find_oldest_node
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
+from shardlift.operations import build_job
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.store.cluster_status import require_idle, require_not_busy

@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.jobs.operations import Operation, convert_job_to_operation
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.operations import Operation, convert_job_to_operation
 from shardlift.store.jobs import JobStore
 from shardlift.timing.clock import Clock
 

@@ -13,8 +13,8 @@ from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.jobs.operations import Progress
 from shardlift.model import Cluster
+from shardlift.operations import Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content

@@ -12,9 +12,9 @@ from starlette.responses import HTMLResponse, Response
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.jobs.operations import Operations, Progress
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Cluster, Image
+from shardlift.operations import Operations, Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content

@@ -17,8 +17,8 @@ from shardlift.access.audit import ACCEPTED, get_audit_entry, set_audit_action
 from shardlift.access.permissions import authorize_as
 from shardlift.cache import Cache
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.jobs.operations import Operation, Operations, OperationStatus, Progress
 from shardlift.model import Cluster, Task
+from shardlift.operations import Operation, Operations, OperationStatus, Progress
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change

@@ -7,7 +7,7 @@ from pathlib import Path
 from shardlift.access.audit import AuditEntry, use_audit_entry
 from shardlift.cli.logging_setup import configure_logs
 from shardlift.images.store import ImageStore
-from shardlift.jobs.operations import OperationStatus, Progress
+from shardlift.operations import OperationStatus, Progress
 from shardlift.store.database import StoreError
 from tests.support.api.api_client import ApiClient, open_api
 
