@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.console import Console
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.display.activities import ActivityView, post_and_show_progress
+from shardlift.cli.display.activities import ActivityView, make_progress_post
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.hosts.activity import Activities
 from shardlift.model import InstalledPackage, Rehearsal
@@ -81,7 +81,7 @@ def test_activity_start_and_end_are_logged(capsys, wording) -> None:
         [make_download_activity("n1", 12, ended=True), make_download_activity("n2", 0, ended=False)],
     )
     client = NativeApiClient(SlowServer((200, running), (404, None), (200, running), (200, done)))
-    assert post_and_show_progress(client, "books", "upgrade", body={}) == {"task_id": "t"}
+    assert make_progress_post(client, "books")("clusters", "books", "upgrade", body={}) == {"task_id": "t"}
     header, *lines = parse_log_lines(capsys.readouterr().err)
     assert header == wording
     assert lines == [

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn
+from typing import TYPE_CHECKING, Annotated, Literal, NoReturn
 
 import typer
 
@@ -10,7 +10,7 @@ from shardlift.cli.commands.restart_start import preview_restart_and_hold, start
 from shardlift.cli.commands.tasks import show_or_run_new_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
-from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.activities import make_progress_post
 from shardlift.cli.display.announcements import announce_stages
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.hold import can_hold
@@ -35,6 +35,7 @@ from shardlift.model.values import parse_comma_list
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
+_Move = Literal["migrate", "replace", "restart"]
 DryRun = Annotated[bool, typer.Option("--check", help="Only run the checks and the dry run. Makes no changes.")]
 
 
@@ -189,8 +190,11 @@ def _resolve_rehearsal(client: NativeApiClient, ref: str, *, rehearse: bool | No
     return None
 
 
-def _check_task(client: NativeApiClient, ref: str, move: str, body: Mapping[str, object], *, as_json: bool) -> NoReturn:
-    report: api.CheckAnswer = post_and_show_progress(client, ref, move, "checks", body=body)
+def _check_task(
+    client: NativeApiClient, ref: str, move: _Move, body: Mapping[str, object], *, as_json: bool
+) -> NoReturn:
+    post = make_progress_post(client, ref)
+    report = post("clusters", ref, move, "checks", body=body)
     if as_json:
         print_json(report)
     else:
@@ -199,7 +203,14 @@ def _check_task(client: NativeApiClient, ref: str, move: str, body: Mapping[str,
 
 
 def _check_or_start_task(
-    context: typer.Context, ref: str, move: str, body: Mapping[str, object], *, check: bool, watch: bool, as_json: bool
+    context: typer.Context,
+    ref: str,
+    move: _Move,
+    body: Mapping[str, object],
+    *,
+    check: bool,
+    watch: bool,
+    as_json: bool,
 ) -> None:
     client = get_api_client(context)
     if check:
@@ -209,6 +220,7 @@ def _check_or_start_task(
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:
         announce_stages(session, progress["stage_results"])
 
-    task: api.TaskDocument = post_and_show_progress(client, ref, move, body=body, announce=announce)
+    post = make_progress_post(client, ref, announce=announce)
+    task = post("clusters", ref, move, body=body)
     announce(task)
     raise typer.Exit(show_or_run_new_task(get_cli_session(context), task, watch=watch, as_json=as_json))

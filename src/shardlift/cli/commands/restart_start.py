@@ -1,13 +1,12 @@
 """The steps of `shardlift restart` before its task runs: preview, hold and start."""
 
 from collections.abc import Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 
 import typer
 
 from shardlift.cli.connection.session import Session
-from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.activities import make_progress_post
 from shardlift.cli.display.announcements import announce_stages, announce_warnings
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.hold import hold_for_warnings
@@ -24,14 +23,14 @@ def preview_restart_and_hold(session: Session, ref: str, body: Mapping[str, obje
     if the other rules pass, and a restart that it blocks is refused here instead of being rehearsed again.
     """
     client = session.get_client()
-    check = partial(post_and_show_progress, client, ref, "restart", "checks", summarize=False)
+    post = make_progress_post(client, ref, summarize=False)
     unrehearsed = {name: value for name, value in body.items() if name != "rehearse"}
     try:
-        report: api.CheckAnswer = check(body=unrehearsed)
+        report = post("clusters", ref, "restart", "checks", body=unrehearsed)
         if report["plan"] is None:
             return
         if body["rehearse"]:
-            report = check(body=body)
+            report = post("clusters", ref, "restart", "checks", body=body)
     except RefusedError, BusyError:  # the request to start reports the same
         return
     if report["plan"] is None:
@@ -47,6 +46,7 @@ def start_restart(session: Session, ref: str, body: Mapping[str, object]) -> api
         announce_stages(session, progress["stage_results"])
         announce_warnings(session, progress["findings"], ref, is_upgrade=False)
 
-    task: api.TaskDocument = post_and_show_progress(session.get_client(), ref, "restart", body=body, announce=announce)
+    post = make_progress_post(session.get_client(), ref, announce=announce)
+    task = post("clusters", ref, "restart", body=body)
     announce(task)
     return task

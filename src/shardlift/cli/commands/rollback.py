@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from shardlift.cli.connection.session import Session
-from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.activities import make_progress_post
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_json, print_notice
 from shardlift.cli.display.prompts import confirm_by_typing_name, is_interactive, require_terminal
@@ -37,12 +37,9 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
     output.print()
     if not yes:
         confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
-    body = {"confirm": name, "rehearse": rehearse}
+    post = make_progress_post(client, name)
     # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
-    rollback: api.TaskDocument = post_and_show_progress(
-        client, name, "rollback", body=body, resource=("tasks", rollback_data["task_id"])
-    )
-    return rollback
+    return post("tasks", rollback_data["task_id"], "rollback", body={"confirm": name, "rehearse": rehearse})
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:

@@ -12,7 +12,7 @@ from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session, format_watch_hint
-from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.activities import make_progress_post
 from shardlift.cli.display.announcements import (
     announce_progress,
     announce_recovery_warnings,
@@ -110,10 +110,9 @@ def _require_no_waiting_path(client: NativeApiClient, ref: str) -> None:
 
 def _preview_and_hold(session: Session, ref: str, body: Document) -> None:
     """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed."""
+    post = make_progress_post(session.get_client(), ref)
     try:
-        report: api.UpgradeCheckAnswer = post_and_show_progress(
-            session.get_client(), ref, "checks", body=strip_upgrade_path_fields(body) | {"rehearse": None}
-        )
+        report = post("clusters", ref, "checks", body=strip_upgrade_path_fields(body) | {"rehearse": None})
     except RefusedError, BusyError:  # the request to start reports the same
         return
     if report["ok"]:
@@ -124,8 +123,8 @@ def _preview_and_hold(session: Session, ref: str, body: Document) -> None:
 
 def check_upgrade_path(client: NativeApiClient, ref: str, body: Document) -> api.UpgradePathReportDocument:
     print_notice(f"checking the upgrade to {body['image']} ...")
-    report: api.UpgradePathReportDocument = post_and_show_progress(client, ref, "route", "checks", body=body)
-    return report
+    post = make_progress_post(client, ref)
+    return post("clusters", ref, "route", "checks", body=body)
 
 
 def _preview_and_confirm(
@@ -178,10 +177,8 @@ def _confirm_upgrade(ref: str, body: Document, report: api.UpgradePathReportDocu
 
 
 def _start_task(session: Session, ref: str, body: Document, *, watch: bool, as_json: bool) -> CommandResult:
-    announce = partial(announce_progress, session, ref)
-    task: api.StartedTaskDocument = post_and_show_progress(
-        session.get_client(), ref, "upgrade", body=strip_upgrade_path_fields(body), announce=announce
-    )
+    post = make_progress_post(session.get_client(), ref, announce=partial(announce_progress, session, ref))
+    task = post("clusters", ref, "upgrade", body=strip_upgrade_path_fields(body))
     announce_task(session, task, ref)
     announce_snapshot_warnings(session, task)
     if watch:
@@ -190,10 +187,8 @@ def _start_task(session: Session, ref: str, body: Document, *, watch: bool, as_j
 
 
 def _start_path(session: Session, ref: str, body: Document) -> api.UpgradePathDocument:
-    announce = partial(announce_progress, session, ref)
-    path: api.StartedPathDocument = post_and_show_progress(
-        session.get_client(), ref, "route", body=body, announce=announce
-    )
+    post = make_progress_post(session.get_client(), ref, announce=partial(announce_progress, session, ref))
+    path = post("clusters", ref, "route", body=body)
     announce_warnings(session, path["findings"], ref)
     announce_snapshot_warnings(session, path)
     return path

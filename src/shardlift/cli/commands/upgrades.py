@@ -24,7 +24,7 @@ from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
-from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.activities import make_progress_post
 from shardlift.cli.display.check import get_check_summary, render_check_report
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, print_json, print_notice
@@ -219,9 +219,8 @@ def _check_adopted_cluster(
     client: NativeApiClient, cluster: str, body: Document, report: Path | None, *, as_json: bool
 ) -> int:
     """Check an adopted cluster, print the result and return the exit code."""
-    result: api.UpgradeCheckAnswer = post_and_show_progress(
-        client, cluster, "checks", body=strip_upgrade_path_fields(body)
-    )
+    post = make_progress_post(client, cluster)
+    result = post("clusters", cluster, "checks", body=strip_upgrade_path_fields(body))
     path_body = body | {"image": body.get("image") or result["image_id"]}
     has_target = body.get("image") or body["via"]
     has_path = has_target and resolve_upgrade_kind(client, cluster, path_body) is UpgradeKind.PATH

@@ -81,16 +81,17 @@ class NativeApiClient:
     def _post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
         return self._send_request("POST", path, query, body)
 
-    def post_with_progress(self, *path: str, body: Mapping[str, object], on_poll: Callable[[], None]) -> Any:
+    def post_with_progress(
+        self, *path: str, body: Mapping[str, object] | None, on_poll: Callable[[], None], **query: object
+    ) -> Document:
         """Send a POST request that may take minutes, calling `on_poll` every second until it returns."""
 
         def poll() -> None:
             self._deadline.limit_wait(PROGRESS_INTERVAL_S)
             on_poll()
 
-        return self._parse_response(
-            *self._application.send_with_progress(_build_request_path(path, {}), json.dumps(body).encode(), poll)
-        )
+        sent = json.dumps(body or {}).encode()
+        return self._parse_response(*self._application.send_with_progress(_build_request_path(path, query), sent, poll))
 
     def _put(self, *path: str, body: Mapping[str, object]) -> Document:
         return self._send_request("PUT", path, {}, body)

@@ -1,11 +1,11 @@
 """Per-host progress display on stderr for long-running requests."""
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
-from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console
 from shardlift.cli.display.screen import (
@@ -27,37 +27,38 @@ _MAX_LIVE_ROWS = 10
 _SPINNER_DELAY_S = 1.0  # fast requests need no spinner
 
 
-def post_and_show_progress(
+def make_progress_post(
     client: NativeApiClient,
     cluster: str,
-    *path: str,
-    body: Mapping[str, object],
-    resource: Sequence[str] = (),
+    *,
     announce: Callable[[api.ActivityList], object] | None = None,
     summarize: bool = True,
-) -> Any:
-    """Post to a cluster, or to another `resource`, showing the cluster's host activity until the response arrives.
+) -> api.Post:
+    """Return a variant of `client.post` that shows the cluster's host activity until the response arrives.
 
     `announce` receives the request's progress, to print its stages and warnings. `summarize` is whether a terminal
     gets a line with a tick when the hosts have finished.
     """
-    view = ActivityView(cluster, logs=not can_redraw())
-    only_checks = path[-1:] == ("checks",)
-    if view.logs and not only_checks:
-        print_log_line(f"checking {cluster} ...")
 
-    def refresh() -> None:
+    def refresh(view: ActivityView) -> None:
         with suppress(ShardliftError):  # the request is still running, and its own response decides the result
             progress = client.get("clusters", cluster, "activities")
             if announce is not None:
                 announce(progress)
             view.show(progress["activities"])
 
-    with nullcontext() if view.logs else LiveDisplay(view.draw):
-        response = client.post_with_progress(*(resource or ("clusters", cluster)), *path, body=body, on_poll=refresh)
-    done = "checked" if only_checks else "" if announce else "prepared"
-    view.finish(done if summarize else "")
-    return response
+    def post(*path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
+        view = ActivityView(cluster, logs=not can_redraw())
+        only_checks = path[-1] == "checks"
+        if view.logs and not only_checks:
+            print_log_line(f"checking {cluster} ...")
+        with nullcontext() if view.logs else LiveDisplay(view.draw):
+            response = client.post_with_progress(*path, body=body, on_poll=lambda: refresh(view), **query)
+        done = "checked" if only_checks else "" if announce else "prepared"
+        view.finish(done if summarize else "")
+        return response
+
+    return cast("api.Post", post)
 
 
 class ActivityView:
