@@ -24,8 +24,11 @@ from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import UpgradeRequest
+from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.model.values import normalize_keyword
+from shardlift.store.database import Database
 from shardlift.store.jobs import JobStore
+from shardlift.store.snapshot_requests import SnapshotRequests
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -56,6 +59,7 @@ class Operation:
     `done_documents`, `total_documents`: progress of the index that is being copied.
     `done_queries`, `total_queries`: progress of a comparison.
     `results`: the finished index rebuilds.
+    `snapshots`: the complete snapshots that were taken before them.
     `cluster_id`: the ID of the new cluster, once it has been created.
     """
 
@@ -75,6 +79,7 @@ class Operation:
     ended_at: datetime | None = None
     error: ShardliftError | None = None
     results: tuple[RebuildResult, ...] = ()
+    snapshots: tuple[SnapshotRequest, ...] = ()
 
 
 @dataclass(slots=True)
@@ -117,6 +122,13 @@ def convert_job_to_operation(job: Job, subject: str) -> Operation:
         return running
     error = _make_abort_error() if job.error is None else deserialize_error(job.error)
     return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
+
+
+async def load_job_operation(database: Database, job: Job, subject: str) -> Operation:
+    """Convert a job to an operation, with the snapshots that it has taken."""
+    requests = await SnapshotRequests(database, job.cluster_id).list_all(job.id)
+    snapshots = tuple(request for request in requests if request.is_complete)
+    return replace(convert_job_to_operation(job, subject), snapshots=snapshots)
 
 
 def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> Job:
@@ -198,7 +210,8 @@ class Operations:
         end_s = self._clock.elapsed_s() + wait_s
         mark = None
         while (job := await self._jobs.get(job_id)) is not None and job.kind in _ACTIONS:
-            operation = convert_job_to_operation(job, (await self._store.load_cluster(job.cluster_id)).name)
+            cluster = await self._store.load_cluster(job.cluster_id)
+            operation = await load_job_operation(self._store.database, job, cluster.name)
             if operation.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
                 return operation
             mark = await self._store.database.wait_for_change(mark, left_s)

@@ -1,6 +1,8 @@
-"""What an operator must know about renamed indices, before and after their rebuild."""
+"""What an operator must know before and after a rebuild: the new names, and the snapshot that remains."""
 
 from collections.abc import Sequence
+
+from shardlift.messages.quoting import command, quote_name
 
 _NAMES_MAX = 100
 
@@ -18,6 +20,16 @@ def describe_new_names(names: Sequence[str], names_max: int = _NAMES_MAX) -> str
 def describe_rollovers(targets: Sequence[str]) -> str:
     """Return a sentence that lists the aliases and data streams to roll over, or an empty string if there are none."""
     return f"Rolled over first, so that clients write to a new index: {_join_names(targets)}." if targets else ""
+
+
+def describe_snapshot_location(name: str, repository: str) -> str:
+    return f"{name}, in repository {quote_name(repository)}"
+
+
+def describe_snapshot_retention(cluster: str) -> str:
+    """Return the note below a list of the snapshots that rebuilds and upgrades have taken."""
+    deletion = command("shardlift snapshot delete {} NAME", cluster)
+    return f"They never expire. Once you no longer need a way back, run `{deletion}`."
 
 
 def _join_names(names: Sequence[str], names_max: int = _NAMES_MAX) -> str:

@@ -59,7 +59,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.detail_pages = UpgradeDetailCache(service)
     app.state.renderings = RenderCache(service.sessions)
     app.state.results = Cache(_CACHE_SIZE)
-    app.state.jobs, app.state.drafts = Cache(_CACHE_SIZE), Cache(_CACHE_SIZE)  # for `web.routes.jobs` and `onboarding`
+    app.state.operation_pages, app.state.drafts = Cache(_CACHE_SIZE), Cache(_CACHE_SIZE)  # for `web.routes`
     app.user_middleware.append(Middleware(PollFastPathMiddleware))  # innermost middleware
     return app
 

@@ -114,7 +114,7 @@ class Subsystems:
         self.host_commands = HostCommandStore(database, self._encryption)
         self.program_outputs = ProgramOutputStore(database, self._encryption)
         self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task)
-        self.rebuilds = Rebuilds(self._jobs, clock)
+        self.rebuilds = Rebuilds(database, self._jobs, clock)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:

@@ -17,7 +17,7 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
 from shardlift.summary.policies import iter_policy_steps
-from shardlift.summary.rebuild_summary import iter_warning_steps, list_renames
+from shardlift.summary.rebuild_summary import iter_warning_steps, list_renames, list_snapshots
 from shardlift.summary.recovery_options import describe_missing_sources
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
@@ -129,13 +129,7 @@ def _iter_changes(upgrade: WholeUpgrade, cluster_state: ClusterState) -> Iterato
     path = cluster_state.path
     is_path_running = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
     if cluster_state.phase not in {Phase.APPROVAL, Phase.FAILED} and not is_path_running:
-        yield _list_own_snapshots(upgrade, cluster_state.cluster.name)
-
-
-def _list_own_snapshots(upgrade: WholeUpgrade, cluster: str) -> Changes:
-    lines = tuple(f"{own.name}, in repository {quote_name(own.repository)}" for own in upgrade.own_snapshots)
-    deletion = command("shardlift snapshot delete {} NAME", cluster)
-    return Changes("Snapshots", lines, f"They never expire. Once you no longer need a way back, run `{deletion}`.")
+        yield list_snapshots(upgrade.own_snapshots, cluster_state.cluster.name)
 
 
 def _list_edits(task: Task, upgrade: WholeUpgrade) -> Sequence[str]:

@@ -1,27 +1,36 @@
 """Summaries of an index rebuild that an operator has requested, while it runs and afterward."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime
 
 from shardlift.errors import deserialize_error
 from shardlift.messages.quoting import command
-from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
+from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_snapshot_location, describe_snapshot_retention
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Image
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.reindexing import RebuildResult
+from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.summary.cluster_state import ClusterState
-from shardlift.summary.data import ActionKind, Changes, Fact, Step, Summary, SummaryAction
+from shardlift.summary.data import ActionKind, Changes, Fact, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.facts import build_action_required_fact
 from shardlift.summary.wording import (
     as_advice,
     as_message,
     format_count,
     format_time_phrase,
+    format_timespan,
     join_text,
     text,
     to_sentence,
 )
+
+_OUTCOMES = {
+    JobStatus.SUCCESS: (SummaryState.OK, "has finished"),
+    JobStatus.ABORTED: (SummaryState.UNKNOWN, "was stopped"),
+    JobStatus.FAILED: (SummaryState.TROUBLE, "failed"),
+}
 
 
 def describe_rebuild_progress(job: Job) -> str:
@@ -34,7 +43,7 @@ def describe_rebuild_progress(job: Job) -> str:
 
 
 def add_rebuild(summary: Summary, cluster_state: ClusterState, target: Image | None, *, may_act: bool) -> Summary:
-    """Replace the summary while a rebuild runs, unless the cluster has a problem. Afterward, add its results.
+    """Replace the summary while a rebuild runs, unless the cluster has a problem. Afterward, add why it ended early.
 
     `target` is the image that it was requested for, if that is known.
     """
@@ -47,13 +56,37 @@ def add_rebuild(summary: Summary, cluster_state: ClusterState, target: Image | N
     else:
         step = Step("Indices are being rebuilt", _describe_progress(job), actions=_list_actions(job, cluster_state))
         summary = replace(summary, steps=(*summary.steps, step))
-    known = {line for changes in summary.changes for line in changes.lines}  # of an upgrade path
-    renames = list_renames(job.results)
+    return summary
+
+
+def add_rebuild_results(
+    summary: Summary, cluster: str, jobs: Sequence[Job], snapshots: Sequence[SnapshotRequest]
+) -> Summary:
+    """Add the warnings, renames and snapshots of these rebuilds, which start with the oldest."""
+    results = [result for job in jobs for result in job.results]
+    changes = {known.title: known for known in summary.changes}  # of an upgrade
+    for added in (list_renames(results), list_snapshots(snapshots, cluster)):
+        known = changes.get(added.title, added)
+        changes[added.title] = replace(known, lines=tuple(dict.fromkeys((*known.lines, *added.lines))))
     return replace(
         summary,
-        afterward=tuple(dict.fromkeys((*summary.afterward, *iter_warning_steps(job.results)))),
-        changes=summary.changes if known.issuperset(renames.lines) else (*summary.changes, renames),
+        afterward=tuple(dict.fromkeys((*summary.afterward, *iter_warning_steps(results)))),
+        changes=tuple(entry for entry in changes.values() if entry.lines),
     )
+
+
+def summarize_ended_rebuild(job: Job, cluster: str, now: datetime) -> Summary:
+    """Summarize how a rebuild has ended, without its results."""
+    ended_at = job.ended_at or job.created_at
+    state, outcome = _OUTCOMES[job.status]
+    times = text("It started {}, and ended {}.", *(format_time_phrase(at, now) for at in (job.created_at, ended_at)))
+    skipped = sum(result.new is None and bool(result.warning) for result in job.results)
+    facts = (
+        Fact("Indices", f"{len(job.results) - skipped} rebuilt"),
+        Fact("Duration", format_timespan((ended_at - job.created_at).total_seconds())),
+    )
+    steps = () if job.error is None else (_describe_error("Cause", job.error),)
+    return Summary(state, text("The rebuild of {} {}", cluster, outcome), times, facts=facts, steps=steps)
 
 
 def _summarize_running_rebuild(
@@ -105,9 +138,13 @@ def _iter_failure_steps(job: Job, cluster_state: ClusterState) -> Iterator[Step]
     if job.status is JobStatus.ABORTED:
         yield Step(text("The last rebuild was stopped {}", when), "Repeat it to rebuild the remaining indices.")
     elif job.error is not None:
-        error = deserialize_error(job.error)
-        advice = join_text((as_message(to_sentence(error.message)), as_advice(error.remedy) if error.remedy else ""))
-        yield Step(text("The last rebuild failed {}", when), advice, commands=get_commands(error.remedy or ""))
+        yield _describe_error(text("The last rebuild failed {}", when), job.error)
+
+
+def _describe_error(title: str, stored: Mapping[str, object]) -> Step:
+    error = deserialize_error(stored)
+    advice = join_text((as_message(to_sentence(error.message)), as_advice(error.remedy) if error.remedy else ""))
+    return Step(title, advice, commands=get_commands(error.remedy or ""))
 
 
 def iter_warning_steps(results: Sequence[RebuildResult]) -> Iterator[Step]:
@@ -124,3 +161,9 @@ def list_renames(results: Sequence[RebuildResult]) -> Changes:
             originals[result.new] = originals.pop(result.index, result.index)
     lines = sorted(f"{old} is now {new}" for new, old in originals.items())
     return Changes("Renamed indices", tuple(lines), UPDATE_DELETION_JOBS)
+
+
+def list_snapshots(snapshots: Sequence[SnapshotRequest], cluster: str) -> Changes:
+    """Return one line for each snapshot that an upgrade or a rebuild has taken."""
+    lines = tuple(describe_snapshot_location(snapshot.name, snapshot.repository) for snapshot in snapshots)
+    return Changes("Snapshots", lines, describe_snapshot_retention(cluster))

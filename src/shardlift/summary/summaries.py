@@ -6,6 +6,7 @@ from dataclasses import replace
 from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
+from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.polling.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditFilter, AuditRow
@@ -27,7 +28,7 @@ from shardlift.summary.leftovers import add_leftover_settings_step
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
 from shardlift.summary.policies import add_idle_policies, add_policy_steps
-from shardlift.summary.rebuild_summary import add_rebuild
+from shardlift.summary.rebuild_summary import add_rebuild, add_rebuild_results, summarize_ended_rebuild
 from shardlift.summary.recovery_options import describe_point_of_no_return
 from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import (
@@ -39,7 +40,7 @@ from shardlift.summary.state_loader import (
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
 from shardlift.summary.unrotated import add_rotation_step
-from shardlift.summary.whole_upgrade import load_restore_points, load_whole_upgrade
+from shardlift.summary.whole_upgrade import load_rebuild_snapshots, load_restore_points, load_whole_upgrade
 from shardlift.summary.wording import format_count, join_text, text
 
 _RECORDS_MAX = 200
@@ -63,7 +64,7 @@ async def summarize_cluster(
     summary = add_breakage_steps(summary, cluster_state)
     summary = add_leftover_settings_step(summary, cluster_state)
     summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
-    summary = _add_rebuild(service, summary, cluster_state, may_act=may_act)
+    summary = await _add_rebuild(service, summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -95,16 +96,33 @@ async def summarize_task_or_upgrade_path(
     elif cluster_state.unattended and not cluster_state.is_rebuilding:
         noun, _ = describe_unattended_task(cluster_state)
         summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
-    summary = _add_rebuild(service, summary, cluster_state, may_act=may_act)
+    summary = await _add_rebuild(service, summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
 
 
-def _add_rebuild(service: Service, summary: Summary, state: ClusterState, *, may_act: bool) -> Summary:
-    image_id = state.rebuild.request.image if state.rebuild and state.unattended else ""
+async def summarize_rebuild(service: Service, state: ClusterState, job: Job, *, may_act: bool) -> Summary:
+    """Summarize one of the cluster's rebuilds. While it runs, that is the status of the cluster."""
+    if job.status is JobStatus.RUNNING:
+        return await summarize_cluster(service, replace(state, rebuild=job), may_act=may_act, may_rebuild=False)
+    name = state.cluster.name
+    snapshots = await load_rebuild_snapshots(service, state, [job])
+    return add_rebuild_results(summarize_ended_rebuild(job, name, state.now), name, [job], snapshots)
+
+
+async def _add_rebuild(service: Service, summary: Summary, state: ClusterState, *, may_act: bool) -> Summary:
+    """Add the latest rebuild, and the results of all that an operator has requested since the latest task started."""
+    if (latest := state.rebuild) is None:
+        return summary
+    image_id = latest.request.image if state.unattended else ""
     target = find_target_image(service, state.cluster, image_id) if image_id else None
-    return add_rebuild(summary, state, target, may_act=may_act)
+    since = min(state.task.created_at, latest.created_at) if state.task else None
+    requested = (job for job in await service.rebuilds.list_for_cluster(state.cluster) if job.kind is JobKind.REINDEX)
+    jobs = [job for job in requested if since is None or job.created_at >= since][::-1]
+    snapshots = await load_rebuild_snapshots(service, state, jobs)
+    summary = add_rebuild(summary, state, target, may_act=may_act)
+    return add_rebuild_results(summary, state.cluster.name, jobs, snapshots)
 
 
 def _add_connection_steps(summary: Summary, cluster_state: ClusterState) -> Summary:

@@ -70,13 +70,27 @@ async def _load_upgrade(
     if not (history.tasks or history.rebuilds or history.requests):
         return None
     inventory = await _fetch_inventory(service, state, history)
-    own = [request for request in history.requests if request.state is not RequestState.QUEUED]
-    if inventory is not None and inventory.is_complete:
-        existing = {(snapshot.repository, snapshot.name) for snapshot in inventory.snapshots}
-        own = [request for request in own if (request.repository, request.name) in existing]
-    else:
-        own = [request for request in own if request.is_complete]
+    own = _select_existing(history.requests, inventory)
     return WholeUpgrade(history.tasks, history.rebuilds, find_ways_back(history, inventory).points, own)
+
+
+async def load_rebuild_snapshots(service: Service, state: ClusterState, jobs: Sequence[Job]) -> list[SnapshotRequest]:
+    """Return the snapshots that these rebuilds have taken, unless they are known to be gone."""
+    requests = await SnapshotRequests(service.store.database, state.cluster.id).list_all(*(job.id for job in jobs))
+    taken = [request for request in requests if request.is_complete]
+    if not taken or state.is_rebuilding:  # a cached listing can be older than the snapshot
+        return taken
+    age_s = min((state.now - (job.ended_at or state.now)).total_seconds() for job in jobs)
+    details = await fetch_cluster_details(service, state, SNAPSHOTS_TIMEOUT_S, min(age_s, STALE_S / 2))
+    return _select_existing(taken, details.inventory if details else None)
+
+
+def _select_existing(requests: Sequence[SnapshotRequest], inventory: SnapshotInventory | None) -> list[SnapshotRequest]:
+    if inventory is None or not inventory.is_complete:
+        return [request for request in requests if request.is_complete]
+    existing = {(snapshot.repository, snapshot.name) for snapshot in inventory.snapshots}
+    sent = (request for request in requests if request.state is not RequestState.QUEUED)
+    return [request for request in sent if (request.repository, request.name) in existing]
 
 
 async def _load_history(

@@ -13,8 +13,11 @@ from shardlift.summary.data import ActionKind, SummaryState
 from shardlift.summary.state_loader import load_cluster_state, load_cluster_states
 from shardlift.summary.status_line import format_status_line
 from shardlift.summary.summaries import summarize_cluster
+from tests.support.api.lab_views import views
 from tests.support.clusters.state_file import backdate_indices_on_disk
 from tests.support.clusters.worlds import NEW, Crash
+
+__all__ = ["views"]
 
 VIRTUAL_TIME = True
 RENAME = "index-0 is now rebuilt-2-index-0"
@@ -68,6 +71,43 @@ async def test_stop_records_a_rename_that_a_crash_has_left_unrecorded(lab) -> No
     summary = await summarize(lab)
     assert [changes.lines for changes in summary.changes] == [(RENAME,)]
     assert [step.title.partition(" at ")[0] for step in summary.steps] == ["The last rebuild was stopped"]
+
+
+async def rebuild_in_two_runs(lab) -> None:
+    """Stop a rebuild after its first index, and rebuild the other one with a snapshot."""
+    await crash_during_rebuild(lab)
+    await lab.service.rebuilds.abort(lab.cluster)
+    await lab.advance_jobs()
+    await lab.service.reindexing.start(lab.cluster, NEW)
+    await lab.advance_jobs()
+
+
+@pytest.mark.slow
+async def test_status_and_old_indices_keep_the_renames_of_a_stopped_run(views) -> None:
+    await rebuild_in_two_runs(views.lab)
+    assert (await summarize(views.lab)).changes[0].lines == (RENAME, "index-1 is now rebuilt-2-index-1")
+    text = await views.fetch_page_text(f"/clusters/{views.lab.cluster.id}/rebuild")
+    assert [f"rebuilt-2-index-{number}" in text for number in (0, 1)] == [True, True]
+
+
+@pytest.mark.slow
+async def test_status_names_the_snapshot_of_a_rebuild_until_it_is_deleted(lab) -> None:
+    await rebuild_in_two_runs(lab)
+    (name,) = lab.world.snapshots
+    assert [line.partition(",")[0] for line in (await summarize(lab)).changes[1].lines] == [name]
+    del lab.world.snapshots[name]
+    await lab.clock.sleep(120)
+    assert [changes.title for changes in (await summarize(lab)).changes] == ["Renamed indices"]
+
+
+@pytest.mark.slow
+def test_result_of_the_command_names_the_snapshot(books, fast_home) -> None:
+    backdate_indices_on_disk(fast_home)
+    code, _, result = books("reindex", "books", "--for", "opensearch:3.4.0", "--yes")
+    assert code == 0, result
+    (snapshot,) = books("snapshot", "list", "books", "--json")[1]["snapshots"]
+    assert f"{snapshot['name']}, in repository" in result
+    assert "They never expire" in result
 
 
 async def test_plan_lists_the_finished_renames_from_the_cluster(lab) -> None:

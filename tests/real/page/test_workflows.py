@@ -276,7 +276,8 @@ def test_old_index_finding_links_to_rebuild_page(site: WebUiServer, context: Bro
     click_button(page, "Rebuild old indices")
     expect_headline(page, "5 indices of mail are too old")
     click_button(page, "Rebuild")
-    expect(page.locator("#results")).to_contain_text("rebuilt-8-index-1")
+    expect_headline(page, "The rebuild of mail has finished")
+    expect(page.locator("#afterward")).to_contain_text("index-1 is now rebuilt-8-index-1")
     click_button(page, "Plan the upgrade")
     expect_headline(page, "mail can be upgraded to Elasticsearch 9.5.3 now")
 

@@ -18,6 +18,7 @@ _ROUTES = {
     "view clusters and tasks": """
         GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help; GET /help/{name:path}
         GET /clusters/{name}; GET /live/clusters/{name}; GET /groups/{operation_id}; GET /live/groups/{operation_id}
+        GET /clusters/{name}/rebuilds/{rebuild_id}; GET /live/clusters/{name}/rebuilds/{rebuild_id}
         GET /tasks/{task_id}; GET /live/tasks/{task_id}; GET /tasks/{task_id}/wall; GET /live/tasks/{task_id}/wall
         GET /tasks/{task_id}/history; GET /tasks/{task_id}/report; GET /tasks/{task_id}/nodes/{number}""",
     "check and plan upgrades": """
@@ -42,7 +43,7 @@ _ROUTES = {
         POST A/page-links; POST A/page-links {"person": "root", "shared": true}
         GET /share; POST /share; POST /share/{link_id}/end; POST /share/end""",
     "open the rest of the web UI": """
-        GET /activity; GET /releases; GET /jobs/{operation_id}; GET /live/jobs/{operation_id}
+        GET /activity; GET /releases; GET /operations/{operation_id}; GET /live/operations/{operation_id}
         GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
         GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
         GET /tasks/{task_id}/rules""",
@@ -64,7 +65,7 @@ _ROUTES = {
         POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
         POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks
-        POST /groups/checks; POST /groups/{operation_id}; POST /jobs/{operation_id}/abort
+        POST /groups/checks; POST /groups/{operation_id}; POST /operations/{operation_id}/abort
         POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules
         POST A/tasks/{task_id}/finalize/checks
         POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",

@@ -52,11 +52,12 @@ async def create_path_parameters(world: ApiProject) -> dict[str, str]:
     cluster, order = world.cluster.id, Comparison(OLD, NEW, "node", outcome=Outcome())
     job_args = (str(uuid4()), cluster, world.credentials.project_id, JobKind.COMPARE, UpgradeRequest(cluster, NEW))
     compared = Job(*job_args, now := world.service.clock.now(), JobStatus.SUCCESS, comparison=order, ended_at=now)
-    await JobStore(world.service.store.database).add(compared)
+    rebuilt = replace(compared, id=str(uuid4()), kind=JobKind.REINDEX, comparison=None)
+    await JobStore(world.service.store.database).add(compared, rebuilt)
     task = (await world.start_upgrade()).id
     names = {"project_id": world.credentials.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
     names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
-    names |= {"comparison": compared.id}
+    names |= {"comparison": compared.id, "rebuild_id": rebuilt.id}
     return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
 
 

@@ -27,8 +27,10 @@ async def test_rebuild_that_another_client_has_started_is_shown_and_can_be_stopp
     job = build_job(cluster, JobKind.REINDEX, world.target.id, cluster.created_at)
     await JobStore(world.service.store.database).add(replace(job, rebuilds=(Rebuild("books", "rebuilt-2-books"),)))
     browser = await sign_in_with_link(world.api, await create_sign_in_link(world.api, world.api.app.state.owner_token))
-    page = f"/clusters/{cluster.id}"
-    assert (await browser.get(f"/jobs/{job.id}")).headers["location"] == page
-    assert "Stop the rebuild" in (await browser.get(page)).text
-    await browser.submit_form(f"{page}/rebuild/stop")
+    url = f"/clusters/{cluster.id}"
+    page = (await browser.get(f"{url}/rebuild")).headers["location"]  # instead of an offer to rebuild
+    assert page == f"{url}/rebuilds/{job.id}"
+    assert f'action="{url}/rebuild/stop"' in (await browser.get(page)).text
+    assert (await browser.submit_form(f"{url}/rebuild/stop")).headers["location"] == page
     assert (await world.service.rebuilds.find_latest(cluster)).aborting
+    assert (await browser.get(f"/clusters/{world.cluster.id}/rebuilds/{job.id}")).status_code == 404

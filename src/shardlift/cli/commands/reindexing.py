@@ -2,7 +2,7 @@
 
 import shlex
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -17,7 +17,12 @@ from shardlift.cli.options.common import ClusterRef, Repository, SystemIndices
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.quoting import command, quote_name
-from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_rollovers
+from shardlift.messages.rebuilds import (
+    UPDATE_DELETION_JOBS,
+    describe_rollovers,
+    describe_snapshot_location,
+    describe_snapshot_retention,
+)
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
@@ -64,25 +69,26 @@ def reindex(
         _print_reindex_plan(plan, image, shows_renamed=check)
     if any(rebuild["new"] == rebuild["index"] for rebuild in plan["rebuilds"]):
         print_notice(STOP_DASHBOARDS)
-    results = None
+    operation = None
     if plan["rebuilds"] and not (check or plan["snapshot_blocker"]):
         if not yes:
             rerun = command("shardlift reindex {} --for {} --yes", cluster, image)
             rerun += " --system-indices" * system_indices + " --no-snapshot" * no_snapshot
             _confirm_rebuilds(plan, f"{rerun} --repository {shlex.quote(repository)}" if repository else rerun)
         confirmed = [rebuild["index"] for rebuild in plan["rebuilds"]]
-        results = _run_rebuild(get_cli_session(context), cluster, body | {"confirmed_indices": confirmed})
+        operation = _run_rebuild(get_cli_session(context), cluster, body | {"confirmed_indices": confirmed})
+    results, snapshots = (operation["results"], operation["snapshots"]) if operation else ([], [])
     if as_json:
-        print_json(plan | {"done": results is not None, "results": results or []})
-    elif results is not None:
+        print_json(plan | {"done": operation is not None, "results": results, "snapshots": snapshots})
+    elif operation is not None:
         skipped = sum(result["new"] is None and bool(result["warning"]) for result in results)
         rebuilt = format_count(len(results) - skipped, "index", "indices")
-        _print_results(results, f"Rebuilt {rebuilt} of {cluster} for {image}.")
+        _print_results(operation, f"Rebuilt {rebuilt} of {cluster} for {image}.")
     if plan["findings"] or plan["snapshot_blocker"]:
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _run_rebuild(session: Session, cluster: str, body: Mapping[str, object]) -> list[api.RebuildResultDocument]:
+def _run_rebuild(session: Session, cluster: str, body: Mapping[str, object]) -> api.OperationDocument:
     client = session.get_client()
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
     with session.run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
@@ -94,7 +100,7 @@ def _run_rebuild(session: Session, cluster: str, body: Mapping[str, object]) -> 
                 "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
                 "the indices that were already rebuilt are kept. Run the command again for the rest",
                 _UNFINISHED_CLEANUP,
-            )["results"]
+            )
         except ShardliftError as error:
             failure = error  # an operation fails before its cleanup, for which only a regular end of the block waits
     raise failure
@@ -117,7 +123,7 @@ def abort_rebuild(session: Session, cluster: str, *, as_json: bool) -> int:
     elif operation["status"] == "RUNNING":
         print_notice(_UNFINISHED_CLEANUP)
     else:
-        _print_results(operation["results"], f"Stopped the rebuild of {cluster}.")
+        _print_results(operation, f"Stopped the rebuild of {cluster}.")
     return int(operation["status"] == "RUNNING")
 
 
@@ -128,13 +134,19 @@ def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None
     require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
 
 
-def _print_results(results: Sequence[api.RebuildResultDocument], headline: str) -> None:
+def _print_results(operation: api.OperationDocument, headline: str) -> None:
+    results = operation["results"]
     output = OutputBuffer(make_stderr_console()).add_headline("ok", headline)
     renamed = [result for result in results if result["new"] not in {None, result["index"]}]
     for result in renamed:
         output.text(f"{result['index']} is now {result['new']}", indent=2)
     if renamed:
         output.text(UPDATE_DELETION_JOBS)
+    if operation["snapshots"]:
+        output.add_blank_line().text("Snapshots from before the rebuild:")
+        for snapshot in operation["snapshots"]:
+            output.text(describe_snapshot_location(snapshot["name"], snapshot["repository"]), indent=2)
+        output.text(describe_snapshot_retention(operation["subject"]))
     for result in results:
         if result["warning"]:
             output.add_headline("warn", f"{result['warning']}.")

@@ -341,6 +341,10 @@ class RebuildResultDocument(TypedDict):
     new: str | None
     warning: str
 
+class RebuildSnapshotDocument(TypedDict):
+    name: str
+    repository: str
+
 class ReportDocument(TypedDict):
     task_id: str
     interruptions: list[InterruptionDocument]
@@ -769,6 +773,7 @@ class OperationDocument(TypedDict):
     done_documents: int | None
     total_documents: int | None
     results: list[RebuildResultDocument]
+    snapshots: list[RebuildSnapshotDocument]
     done_queries: int | None
     total_queries: int | None
     cluster_id: str | None

@@ -28,6 +28,13 @@ class RebuildResultDocument(Document):
     warning: str = Field(description="What an operator must know about it; empty if nothing")
 
 
+class RebuildSnapshotDocument(Document):
+    """A snapshot that a rebuild took before it replaced any index. It never expires."""
+
+    name: str = Field(description="Name of the snapshot")
+    repository: str = Field(description="Its repository")
+
+
 class OperationDocument(Document):
     """A background operation started by a request. Poll it until `status` is no longer RUNNING."""
 
@@ -41,6 +48,7 @@ class OperationDocument(Document):
     done_documents: int | None = Field(description="Documents copied into a new index; null when none is rebuilt")
     total_documents: int | None = Field(description="Documents of the old index")
     results: list[RebuildResultDocument] = Field(description="The indices of a rebuild that has ended")
+    snapshots: list[RebuildSnapshotDocument] = Field(description="The snapshots that a rebuild has taken")
     done_queries: int | None = Field(description="Queries completed on one version; null unless it is a comparison")
     total_queries: int | None = Field(description="Total number of queries")
     cluster_id: str | None = Field(description="ID of the new cluster, once it is complete")

@@ -8,7 +8,8 @@ from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
-from shardlift.operations import Operation, convert_job_to_operation
+from shardlift.operations import Operation, convert_job_to_operation, load_job_operation
+from shardlift.store.database import Database
 from shardlift.store.jobs import JobStore
 from shardlift.timing.clock import Clock
 
@@ -18,6 +19,7 @@ from shardlift.timing.clock import Clock
 class Rebuilds:
     """The service that shows and stops rebuilds."""
 
+    _database: Database
     _jobs: JobStore
     _clock: Clock
 
@@ -36,15 +38,29 @@ class Rebuilds:
                 value=cluster.id,
                 remedy=advise("`shardlift status {}` shows its upgrades", cluster.name),
             )
-        return convert_job_to_operation(
-            replace(job, error=None) if job.status is JobStatus.RUNNING else job, cluster.name
-        )
+        shown = replace(job, error=None) if job.status is JobStatus.RUNNING else job
+        return await load_job_operation(self._database, shown, cluster.name)
 
     @needs_permission(Permission.SEE)
-    async def find_cluster_id(self, job_id: str, project_id: str | None) -> str | None:
-        """Return the cluster of a rebuild in this project, or in any if `project_id` is None."""
+    async def load(self, cluster: Cluster, job_id: str) -> Job:
+        """Return one of the cluster's rebuilds. Raises NotFoundError."""
         job = await self._jobs.get(job_id)
-        return job.cluster_id if job and job.kind is JobKind.REINDEX and project_id in {None, job.project_id} else None
+        if job is None or job.kind is not JobKind.REINDEX or job.cluster_id != cluster.id:
+            raise NotFoundError(
+                f"cluster {cluster.name} has no rebuild {job_id!r}",
+                field="rebuild",
+                value=job_id,
+                remedy=advise("`shardlift status {}` shows its latest rebuild", cluster.name),
+            )
+        return job
+
+    @needs_permission(Permission.SEE)
+    async def list_for_cluster(self, cluster: Cluster) -> list[Job]:
+        """Return the cluster's rebuilds, and its upgrade paths that have started one, newest first."""
+        paths = await self._jobs.list_for_cluster(cluster.id, JobKind.UPGRADE)
+        jobs = [*await self._jobs.list_for_cluster(cluster.id, JobKind.REINDEX)]
+        jobs += (path for path in paths if path.rebuilds or path.results)
+        return sorted(jobs, key=lambda job: job.created_at, reverse=True)
 
     @needs_permission(Permission.SEE)
     async def list_running(self) -> dict[str, Job]:

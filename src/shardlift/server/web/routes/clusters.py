@@ -1,9 +1,8 @@
-"""Web UI routes for one cluster: status, repairs, upgrade path, index rebuilds and removal."""
+"""Web UI routes for one cluster: status, repairs, upgrade path and removal."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any
 from urllib.parse import urlencode
 
 from fastapi import APIRouter, HTTPException
@@ -11,14 +10,14 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
-from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster
 from shardlift.operations import Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
-from shardlift.server.web.routes.jobs import WebJob, track_job
+from shardlift.server.web.routes.jobs import OperationPage, track_operation
 from shardlift.server.web.routes.tasks import build_card_context, render_actions_page
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import build_node_rows
@@ -27,7 +26,6 @@ from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.permissions import get_removal_permission
-from shardlift.service.tasks.rebuilds import Rebuilds
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.facts import describe_last_snapshot
@@ -36,7 +34,6 @@ from shardlift.summary.wording import NOUNS
 router = APIRouter()
 
 _TASKS_SHOWN = 10
-_REBUILD_FIELDS = ("system_indices", "no_snapshot", "repository")
 _JOIN_TIMEOUT_S = 300.0
 _JOIN_POLL_S = 1.0
 
@@ -119,7 +116,9 @@ async def start_nodes(visit: VisitorDep, name: str, node: str = "") -> Response:
 
     here = f"/clusters/{cluster.id}"
     operation = service.operations.start("node.start", cluster.name, wait_for_nodes)
-    return await track_job(visit, operation, WebJob(f"Starting nodes of {cluster.name}", here, lambda _: here))
+    return await track_operation(
+        visit, operation, OperationPage(f"Starting nodes of {cluster.name}", here, lambda _: here)
+    )
 
 
 @router.post("/clusters/{name}/allocation")
@@ -170,76 +169,6 @@ async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
     return redirect_after_change(visit, here)
 
 
-@router.get("/clusters/{name}/rebuild")
-@authorize_as(Permission.OPEN_PAGE)
-async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLResponse:
-    """Show the old indices, and the results of the latest rebuild."""
-    return await _render_rebuild_page(visit, await visit.load_cluster(name), image)
-
-
-async def _render_rebuild_page(
-    visit: Visitor, cluster: Cluster, image: str, refusal: RefusedError | None = None
-) -> HTMLResponse:
-    service = visit.service
-    plan = None
-    offered = state_loader.list_reachable_releases(service, cluster)
-    form = Form({"image": image or (offered[0][0].reference if offered else "")})
-    if refusal is not None:
-        form.add_error(visit, refusal)
-    try:
-        if form["image"]:
-            target = service.backend.get_target_image(cluster, form["image"])
-            given = visit.request.query_params
-            form.values = {"image": target.reference} | {key: given[key] for key in _REBUILD_FIELDS if given.get(key)}
-            plan = await service.reindexing.plan(cluster, target, **_parse_rebuild_options(given))
-    except ShardliftError as error:
-        form.add_error(visit, error, "image")
-    may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
-    latest = await service.rebuilds.find_latest(cluster)
-    results = latest.results if latest else ()
-    return form.render_page(
-        visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, results=results, may_rebuild=may_rebuild
-    )
-
-
-def _parse_rebuild_options(given: Mapping[str, str]) -> dict[str, Any]:
-    system_indices, no_snapshot, repository = (given.get(key, "") for key in _REBUILD_FIELDS)
-    return {"system_indices": system_indices == "yes", "snapshot": no_snapshot != "yes", "repository": repository}
-
-
-@router.post("/clusters/{name}/rebuild/stop")
-@authorize_as(Rebuilds.abort)
-async def stop_rebuild(visit: VisitorDep, name: str) -> Response:
-    cluster = await visit.load_cluster(name)
-    await visit.service.rebuilds.abort(cluster)
-    return redirect_after_change(visit, f"/clusters/{cluster.id}")
-
-
-@router.post("/clusters/{name}/rebuild")
-@authorize_as(Permission.OPEN_PAGE)  # operators can see the form, but the service denies them
-async def rebuild(visit: VisitorDep, name: str, image: str = "") -> Response:
-    cluster = await visit.load_cluster(name)
-    query = urlencode({"image": image})
-    target = visit.service.backend.get_target_image(cluster, image)
-    # Set the action first, so that a denial is audited with it too.
-    set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
-    options = _parse_rebuild_options(visit.request.query_params)
-    try:
-        operation = await visit.service.reindexing.start(
-            cluster, target, **options, confirmed_indices=Form(visit.form).confirmed_indices
-        )
-    except RefusedError as error:
-        return await _render_rebuild_page(visit, cluster, image, error)
-    here = f"/clusters/{cluster.id}"
-    job = WebJob(
-        f"Rebuilding the old indices of {cluster.name}",
-        f"{here}/rebuild?{query}",
-        lambda _: f"{here}/rebuild?{query}",
-        cluster.id,
-    )
-    return await track_job(visit, operation, job)
-
-
 @router.get("/clusters/{name}/remove")
 @authorize_as(Permission.SEE)
 async def ask_to_remove(visit: VisitorDep, name: str) -> HTMLResponse:
@@ -264,8 +193,8 @@ async def remove(visit: VisitorDep, name: str) -> Response:
     try:
         form.require_name_confirmation(cluster.name)
         if is_provisioned:
-            job = WebJob(f"Deleting {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
-            return await track_job(visit, await visit.service.start_cluster_deletion(cluster), job)
+            page = OperationPage(f"Deleting {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
+            return await track_operation(visit, await visit.service.start_cluster_deletion(cluster), page)
         await visit.service.forget(cluster)
     except ShardliftError as error:
         form.add_error(visit, error, "confirm")

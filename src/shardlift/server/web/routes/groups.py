@@ -18,7 +18,7 @@ from shardlift.operations import Operations, Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
-from shardlift.server.web.routes.jobs import WebJob, get_web_job, track_job
+from shardlift.server.web.routes.jobs import OperationPage, get_operation_page, track_operation
 from shardlift.server.web.routes.upgrades import FIELDS, build_upgrade_form, parse_upgrade_form
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
@@ -81,12 +81,12 @@ async def check_group(visit: VisitorDep) -> Response:
         )
 
     operation = service.operations.start("group.check", pluralize(len(clusters), "cluster"), check_clusters)
-    job = WebJob("Checking these clusters", "/?group=version", lambda web_job: f"/groups/{web_job.id}", result=result)
-    return await track_job(visit, operation, job)
+    page = OperationPage("Checking these clusters", "/?group=version", lambda done: f"/groups/{done.id}", result=result)
+    return await track_operation(visit, operation, page)
 
 
 def _get_check_result(visit: Visitor, operation_id: str) -> GroupCheck:
-    result = get_web_job(visit, operation_id).result
+    result = get_operation_page(visit, operation_id).result
     if not isinstance(result, GroupCheck) or not result.clusters:
         raise NotFoundError("this is not a completed group check", remedy="check the group again")
     if result.has_started:

@@ -25,7 +25,7 @@ from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeReq
 from shardlift.model.values import InvalidValueError, addresses
 from shardlift.planning.allocation.limits import detect_zone_attribute
 from shardlift.server.web.forms import Form
-from shardlift.server.web.routes.jobs import WebJob, track_job
+from shardlift.server.web.routes.jobs import OperationPage, track_operation
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.adoption import ClusterNameConflictError
 from shardlift.service.clusters.discovery import add_host_access, build_observed_cluster
@@ -249,7 +249,7 @@ async def begin_simulation(visit: VisitorDep) -> Response:
     )
     nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)
     request = CreateClusterRequest(project_id, name, _TRIAL_IMAGE, nodes, ("a", "b", "c"), "sim", simulation=_TRIAL)
-    job = WebJob(
+    page = OperationPage(
         "Starting a simulated cluster", "/add", lambda operation: f"/clusters/{operation.cluster_id}/upgrade?canary=yes"
     )
-    return await track_job(visit, service.start_cluster_creation(request), job)
+    return await track_operation(visit, service.start_cluster_creation(request), page)

@@ -10,7 +10,7 @@ from shardlift.errors import ShardliftError
 from shardlift.messages.quoting import to_printable
 from shardlift.server.web.forms import Form
 from shardlift.server.web.rendering import render_content, render_full_page
-from shardlift.server.web.routes.jobs import WebJob, track_job
+from shardlift.server.web.routes.jobs import OperationPage, track_operation
 from shardlift.server.web.views.activity import format_audit_records
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.home.images import ImageFiles
@@ -104,6 +104,6 @@ async def look_for_releases(visit: VisitorDep) -> HTMLResponse:
 @authorize_as(Service.start_image_pull)
 async def pull_release(visit: VisitorDep, image: str) -> Response:
     operation = visit.service.start_image_pull(image)
-    return await track_job(
-        visit, operation, WebJob(f"Downloading {operation.subject}", "/releases", lambda _: "/releases")
+    return await track_operation(
+        visit, operation, OperationPage(f"Downloading {operation.subject}", "/releases", lambda _: "/releases")
     )
