@@ -1,8 +1,9 @@
 """Policies that control when a task may start its next node: canaries, gates and maintenance windows. No I/O."""
 
-from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, fields
 from datetime import UTC, datetime, time, timedelta, tzinfo
+from typing import Annotated, Any, get_args
 
 from shardlift.model.values import Choice, InvalidValueError
 from shardlift.model.values.days import DAYS
@@ -44,9 +45,11 @@ class Gates:
         return {name: limit for name in names if (limit := getattr(self, name)) is not None}
 
     def as_options(self) -> dict[str, object]:
-        """Return the values that differ from the defaults, by their `--gate` names."""
+        """Return the values that differ from the defaults, as `--gate` accepts them."""
         defaults = asdict(Gates())
-        return {name: value for name, value in asdict(self).items() if value != defaults[name]}
+        changed = {name: value for name, value in asdict(self).items() if value != defaults[name]}
+        # Without the percent sign, 0.5 would be taken for a mistyped 50.
+        return {name: f"{value:.10g}%" if name.endswith("_percent") else value for name, value in changed.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +108,24 @@ class Window:
 
 
 @dataclass(frozen=True, slots=True)
+class PolicyOption:
+    """How an operator sets a field of `Policy`, and how the views show it.
+
+    `flag`: the command-line option. The API and the web UI's checkboxes use the field's name.
+    `label`: the field's label in the views.
+    `meaning`: what the views show instead of the value, if the field is set.
+    `unset`: what a table shows if the field is not set. By default, it omits the field.
+    `is_restart_only`: whether only a restart accepts the field. Its request has it beside `policy`, and not inside.
+    """
+
+    flag: str
+    label: str
+    meaning: str = ""
+    unset: str = ""
+    is_restart_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Policy:
     """Options that control how a task proceeds between nodes, and who performs the host operations.
 
@@ -118,14 +139,17 @@ class Policy:
     `downtime`: whether all nodes stop together. Such a task has no canary.
     """
 
-    canary: bool = False
-    gates: Gates | None = None
-    windows: tuple[Window, ...] = ()
-    by_hand: bool = False
-    host_command: tuple[str, ...] = ()
-    script: str = ""
-    reboot: bool = False
-    downtime: bool = False
+    canary: Annotated[bool, PolicyOption("--canary", "Canary")] = False
+    gates: Annotated[Gates | None, PolicyOption("--gate", "Gates", unset="None")] = None
+    windows: Annotated[tuple[Window, ...], PolicyOption("--window", "Maintenance window", unset="None (any time)")] = ()
+    by_hand: Annotated[bool, PolicyOption("--by-hand", "Host operations", "An operator runs the commands")] = False
+    host_command: Annotated[
+        tuple[str, ...],  # the views must not show the arguments, which can be secret
+        PolicyOption("--host-command", "Host operations", "Your host command manages the nodes"),
+    ] = ()
+    script: Annotated[str, PolicyOption("--run", "Script", is_restart_only=True)] = ""
+    reboot: Annotated[bool, PolicyOption("--reboot", "Reboot", "Each host reboots", is_restart_only=True)] = False
+    downtime: Annotated[bool, PolicyOption("--downtime", "Order", "All nodes stop together")] = False
     host_command_id: str = ""
 
     @property
@@ -135,6 +159,30 @@ class Policy:
         In that case, nodes always keep their disks.
         """
         return self.by_hand or bool(self.host_command)
+
+    def as_options(self) -> dict[str, Any]:
+        """Return the values that an operator can set, in the form of a request."""
+        return {name: getattr(self, name) for name in POLICY_OPTIONS} | {
+            "gates": self.gates and self.gates.as_options(),
+            "windows": [str(window) for window in self.windows],
+        }
+
+
+POLICY_OPTIONS: dict[str, PolicyOption] = {
+    field.name: option
+    for field in fields(Policy)
+    for option in get_args(field.type)
+    if isinstance(option, PolicyOption)
+}
+"""The fields of `Policy` that an operator can set. The commands, the forms and the views are derived from it."""
+
+
+def select_set_options(policy: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a policy in a request or response that are neither empty nor at their default."""
+    defaults = Policy()
+    return {
+        name: policy[name] for name in POLICY_OPTIONS if policy.get(name) not in (None, [], getattr(defaults, name))
+    }
 
 
 def is_window_open(windows: Iterable[Window], now: datetime) -> bool:

@@ -88,6 +88,11 @@ def test_check_report_includes_window_gates_and_canary(two, tmp_path: Path, word
     assert facts["Canary"] == wording
 
 
+def test_check_report_includes_a_full_cluster_restart(two, tmp_path: Path) -> None:
+    two("check", "prod", *TO, "--downtime", "--report", str(tmp_path / "plan.html"))
+    assert "<dt>Order</dt><dd>All nodes stop together</dd>" in (tmp_path / "plan.html").read_text()
+
+
 def test_snapshot_option_satisfies_backup_check(two) -> None:
     assert two("check", "prod", *TO, "--backup-check")[0] == 3
     assert two("check", "prod", *TO, "--backup-check", "--snapshot")[0] == 0

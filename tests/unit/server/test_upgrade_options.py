@@ -17,8 +17,10 @@ from shardlift.cli.connection.session import Session
 from shardlift.cli.main import run
 from shardlift.model import Cluster, Policy, Strategy
 from shardlift.model.job import JobKind
+from shardlift.model.policy import POLICY_OPTIONS
 from shardlift.model.requests import RULE_FLAGS, Intent, UpgradeRequest
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.server.web.forms import POLICY_CHECKBOXES
 from shardlift.service.clusters import url_check
 from shardlift.store.jobs import JobStore
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
@@ -54,7 +56,15 @@ def make_flag(name: str) -> Option:
     return Option(args, {name: True}, {name: "yes"}, lambda _, rules: getattr(rules, name), css=css)
 
 
-OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
+def make_policy_flag(name: str) -> Option:
+    words = (POLICY_OPTIONS[name].flag,)
+    return Option(words, {"policy": {name: True}}, {name: "yes"}, lambda intent, _: getattr(intent.policy, name))
+
+
+_RESTART_ONLY = {name for name, option in POLICY_OPTIONS.items() if option.is_restart_only}
+OPTIONS = {name: make_flag(name) for name in RULE_FLAGS}
+OPTIONS |= {name: make_policy_flag(name) for name in POLICY_CHECKBOXES if name not in _RESTART_ONLY}
+OPTIONS |= {
     "strategy": Option(
         ("--strategy", "drain"), {"strategy": "drain"}, {"strategy": "drain"},
         lambda _, rules: rules.strategy is Strategy.DRAIN,
@@ -111,12 +121,9 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
 
 async def test_option_table_covers_every_request_field() -> None:
     declared = {option.name for kind in (UpgradeRequest, Policy) for option in fields(kind)}
-    internal, restart_only = (
-        {"cluster_id", "image", "policy", "needs_batches", "accepted_findings", "host_command_id"},
-        {"script", "reboot"},
-    )
+    internal = {"cluster_id", "image", "policy", "needs_batches", "accepted_findings", "host_command_id"}
     confirmation = {"confirmed_indices"}  # no operator chooses it; see unit/cli/test_rebuild_prompts.py
-    assert declared - internal - restart_only - confirmation == OPTIONS.keys()
+    assert declared - internal - _RESTART_ONLY - confirmation == OPTIONS.keys()
 
 
 @dataclass

@@ -48,10 +48,10 @@ def migrate(
     inst_type: Annotated[
         str, typer.Option("--type", help="Node type: all, data (ess), cold, client or master.")
     ] = "all",
-    gate: Gate = None,
-    window: Window = None,
-    by_hand: ByHand = False,
-    host_command: HostCommand = None,
+    _gate: Gate = None,
+    _window: Window = None,
+    _by_hand: ByHand = False,
+    _host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
     _until: Until = None,
@@ -63,7 +63,7 @@ def migrate(
 
     The nodes of an adopted cluster move to its spare hosts in that zone. See `shardlift host add`.
     """
-    policy = build_policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    policy = build_policy_body(context)
     body = {"source": source, "target": target, "inst_type": normalize_node_types(inst_type), "policy": policy}
     if not check:  # --check reports this as a finding
         nodes = get_api_client(context).get("clusters", cluster, states=False)["nodes"]
@@ -87,10 +87,10 @@ def replace(
     host: Annotated[
         str, typer.Option("--with", help="New host for the node. Its address changes, but it keeps its ID and name.")
     ] = "",
-    gate: Gate = None,
-    window: Window = None,
-    by_hand: ByHand = False,
-    host_command: HostCommand = None,
+    _gate: Gate = None,
+    _window: Window = None,
+    _by_hand: ByHand = False,
+    _host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
     _until: Until = None,
@@ -99,7 +99,7 @@ def replace(
     as_json: AsJson = False,
 ) -> None:
     """Replace a node with a new one of the same name. For a dead node, add --no-migrate-data."""
-    policy = build_policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    policy = build_policy_body(context)
     body = {"node": node, "migrate_data": not no_migrate_data, "host": host, "policy": policy}
     _check_or_start_task(context, cluster, "replace", body, check=check, watch=watch, as_json=as_json)
 
@@ -124,10 +124,10 @@ def restart(
             help="Script to run on each host as the SSH user while its node is stopped, for example to install patches."
         ),
     ] = None,
-    canary: Annotated[
+    _canary: Annotated[
         bool, typer.Option("--canary", help="Restart one node first. It receives no shards until `task approve`.")
     ] = False,
-    downtime: Downtime = False,
+    _downtime: Downtime = False,
     rehearse: Annotated[
         bool | None,
         typer.Option(
@@ -136,10 +136,10 @@ def restart(
         ),
     ] = None,
     ignore_rule: IgnoreRule = None,
-    gate: Gate = None,
-    window: Window = None,
-    by_hand: ByHand = False,
-    host_command: HostCommand = None,
+    _gate: Gate = None,
+    _window: Window = None,
+    _by_hand: ByHand = False,
+    _host_command: HostCommand = None,
     check: DryRun = False,
     yes: Annotated[bool, typer.Option("--yes", help="Start without holding for warnings.")] = False,
     watch: Watch = False,
@@ -165,9 +165,7 @@ def restart(
         )
     by, value = selectors[0] if selectors else ("role", "all")
     value = normalize_node_types(value) if by == "role" else value
-    policy = build_policy_body(
-        canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
-    )
+    policy = build_policy_body(context)
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
     body["ignore_rules"] = ignore_rule or []
     body["rehearse"] = _resolve_rehearsal(get_api_client(context), cluster, rehearse=rehearse, is_check=check)

@@ -6,6 +6,7 @@ from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.output import print_json, print_notice
 from shardlift.errors import UsageError
 from shardlift.model import Window
+from shardlift.summary.policy_summary import describe_policy
 
 
 def save_task_report(client: NativeApiClient, task: str, file: Path | None, *, as_json: bool) -> None:
@@ -25,10 +26,7 @@ def describe_policy_for_report(policy: Document, plan: Document | None) -> dict[
     `plan` is None if the check found a blocking issue.
     """
     windows = [str(window) for typed in policy["windows"] for window in Window.parse_all(typed)]
-    fields = {
-        "Maintenance window": " or ".join(windows) or "None (any time)",
-        "Gates": ", ".join(f"{name}={limit}" for name, limit in (policy["gates"] or {}).items()) or "None",
-    }
+    fields = describe_policy(policy | {"windows": windows})
     if plan is not None:
         first = next((node["name"] for node in plan["batches"][0] if node["canary"]), None)
         fields["Canary"] = "None" if first is None else f"{first} goes first, and waits for approval"

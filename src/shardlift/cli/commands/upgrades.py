@@ -42,6 +42,7 @@ from shardlift.cli.options.common import (
     Verbose,
     Window,
     build_policy_body,
+    read_policy_options,
 )
 from shardlift.cli.options.completion import complete_cluster_name, complete_target_version
 from shardlift.cli.options.credentials import (
@@ -62,12 +63,15 @@ from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.model import Policy, Strategy, Version
+from shardlift.model.policy import POLICY_OPTIONS, select_set_options
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.full_restart_options import validate_full_restart_options
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
+
+_URL_POLICY_FIELDS = ("canary", "downtime")  # all that a check by URL accepts
 
 ClusterOrUrl = Annotated[
     str,
@@ -145,12 +149,12 @@ def check(
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
     ignore_rule: IgnoreRule = None,
-    canary: Canary = None,
+    _canary: Canary = None,
     rehearse: RehearseInCheck = None,
-    gate: Gate = None,
-    window: Window = None,
+    _gate: Gate = None,
+    _window: Window = None,
     via: Via = None,
-    downtime: Downtime = False,
+    _downtime: Downtime = False,
     snapshot: SnapshotInCheck = None,  # noqa: ARG001
     repository: RepositoryInCheck = "",  # noqa: ARG001
     user: User = None,
@@ -174,13 +178,14 @@ def check(
     client = get_api_client(context)
     body = _build_body(context, strategy, batch_size, via, ignore_rule) | ({} if to is None else {"image": to})
     if ":" in cluster:  # names never contain a colon, and users often omit https://
-        _refuse_options_for_url(cluster, rehearse=bool(rehearse), needs_adoption=bool(gate or window))
-        validate_full_restart_options(Policy(canary=bool(canary), downtime=downtime))
+        policy = read_policy_options(context)
+        _refuse_options_for_url(cluster, policy, rehearse=bool(rehearse))
+        validate_full_restart_options(Policy(**policy))
         access = build_cluster_access(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        options = body | {"canary": canary, "downtime": downtime}
+        options = body | {name: policy.get(name) for name in _URL_POLICY_FIELDS}
         url_body = access | {name: value for name, value in options.items() if value is not None}
         credentials: dict[str, object] = {
             "--user": user,
@@ -190,15 +195,12 @@ def check(
         credentials |= {"--token-file": token_file, "--client-cert": client_cert}
         trust = {"--ca": ca, "--fingerprint": fingerprint, "--insecure": "" if insecure else None}
         raise typer.Exit(check_url(client, url_body, report, (credentials, trust), as_json=as_json))
-    policy = build_policy_body(
-        canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
-    )
-    body |= {"rehearse": rehearse, "policy": policy}
+    body |= {"rehearse": rehearse, "policy": build_policy_body(context)}
     if code := _check_adopted_cluster(client, cluster, body, report, as_json=as_json):
         raise typer.Exit(code)
 
 
-def _refuse_options_for_url(url: str, *, rehearse: bool, needs_adoption: bool) -> None:
+def _refuse_options_for_url(url: str, policy: Document, *, rehearse: bool) -> None:
     if rehearse:
         raise UsageError(
             "a rehearsal requires access to the hosts",
@@ -206,9 +208,9 @@ def _refuse_options_for_url(url: str, *, rehearse: bool, needs_adoption: bool) -
             value=url,
             remedy=advise("run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME"),
         )
-    if needs_adoption:
+    if flags := [POLICY_OPTIONS[name].flag for name in select_set_options(policy) if name not in _URL_POLICY_FIELDS]:
         raise UsageError(
-            "--gate and --window require an adopted cluster",
+            f"{' and '.join(flags)} {'require' if flags[1:] else 'requires'} an adopted cluster",
             field="cluster",
             value=url,
             remedy=advise("run `shardlift cluster adopt NAME URL`, then check NAME"),
@@ -315,14 +317,14 @@ def upgrade(
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
     ignore_rule: IgnoreRule = None,
-    canary: Canary = None,
+    _canary: Canary = None,
     rehearse: Rehearse = None,
-    gate: Gate = None,
-    window: Window = None,
+    _gate: Gate = None,
+    _window: Window = None,
     via: Via = None,
-    downtime: Downtime = False,
-    by_hand: ByHand = False,
-    host_command: HostCommand = None,
+    _downtime: Downtime = False,
+    _by_hand: ByHand = False,
+    _host_command: HostCommand = None,
     reindex: Reindex = False,
     system_indices: SystemIndices = False,
     snapshot: SnapshotFirst = None,  # noqa: ARG001
@@ -356,9 +358,7 @@ def upgrade(
         )
     if to is None:
         raise _make_missing_target_error(client, cluster)
-    policy = build_policy_body(
-        canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
-    )
+    policy = build_policy_body(context)
     body = _build_body(context, strategy, batch_size, via, ignore_rule)
     body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex}
     body["system_indices"] = system_indices

@@ -18,12 +18,12 @@ from shardlift.messages.quoting import to_printable
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
 from shardlift.model.stages import CHECK_STAGE, Stage
 from shardlift.summary.phase import PHASE_LABELS
+from shardlift.summary.policy_summary import describe_policy_briefly
 from shardlift.summary.wording import NOUNS
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
 
-_GATE_OPTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
 _CONTEXT_NODES = 3  # in a large cluster, the number of nodes shown before and after the current ones
 _SHORT_ID_LENGTH = 8
 _MARKS: dict[str, str] = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FAILED: "trouble"}
@@ -106,16 +106,9 @@ def print_task(task: api.TaskDocument, status: api.Status | None, *, verbose: bo
 
 
 def describe_task_policy(policy: api.PolicyDocument) -> str:
-    """Describe a policy's canary, downtime, gates and maintenance windows. Empty if it has none."""
-    options = policy["gates"] or {}
-    gates = [f"{name}={limit:g}" for name, limit in options.items() if name not in _GATE_OPTIONS]
-    parts = (
-        "canary" if policy["canary"] else "",
-        "all nodes stop together" if policy["downtime"] else "",
-        f"gates {', '.join(gates)}, on_breach={options['on_breach']}" if gates else "",
-        f"maintenance window {' or '.join(policy['windows'])}" if policy["windows"] else "",
-    )
-    return "; ".join(filter(None, parts))
+    """Describe a policy in one line. Empty if it has only defaults."""
+    gates = {name: value for name, value in (policy["gates"] or {}).items() if name != "wait_timeout_s"}
+    return describe_policy_briefly({**policy, "gates": gates or None})
 
 
 def _add_nodes(

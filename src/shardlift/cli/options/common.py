@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -13,7 +13,7 @@ from shardlift.cli.display.output import print_notice
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import UsageError, parse_value
 from shardlift.model import policy
-from shardlift.model.policy import describe_window_in_local_time
+from shardlift.model.policy import POLICY_OPTIONS, describe_window_in_local_time
 from shardlift.model.values import InvalidValueError, match_keyword, normalize_keyword, parse_comma_list
 from shardlift.model.values.gates import GATE_NAMES, parse_gate_limit, parse_gate_pairs
 
@@ -37,7 +37,10 @@ Downtime = Annotated[
 ]
 HostCommand = Annotated[
     str | None,
-    typer.Option(help="Script that manages an adopted cluster's nodes. See `shardlift docs hosts#host-commands`."),
+    typer.Option(
+        "--host-command",
+        help="Script that manages an adopted cluster's nodes. See `shardlift docs hosts#host-commands`.",
+    ),
 ]
 Repository = Annotated[
     str, typer.Option(metavar="NAME", help="Snapshot repository to use, now and later. Needed only if it is ambiguous.")
@@ -75,23 +78,23 @@ def _set_verbose(context: typer.Context, given: bool) -> bool:
 Verbose = Annotated[bool, typer.Option("--verbose", callback=_set_verbose, help="Also show all sub-steps.")]
 
 
-def build_policy_body(
-    *,
-    canary: bool | None,
-    gate: Sequence[str] | None,
-    window: Sequence[str] | None,
-    by_hand: bool,
-    host_command: str | None,
-    downtime: bool = False,
-) -> dict[str, object]:
-    """Build the task policy for an API request from the command's options."""
+def read_policy_options(context: typer.Context) -> dict[str, Any]:
+    """Return the values of the command's options that belong in a request's `policy`, by field name."""
+    values = {flag: context.params.get(param.name or "") for param in context.command.params for flag in param.opts}
     return {
-        "canary": canary,
-        "gates": parse_gate_options(gate) if gate else None,
-        "windows": read_window_options(window),
-        "by_hand": by_hand,
-        "host_command": split_command_option(host_command or "", "--host-command"),
-        "downtime": downtime,
+        name: values[option.flag]
+        for name, option in POLICY_OPTIONS.items()
+        if values.get(option.flag) not in (None, ()) and not option.is_restart_only
+    }
+
+
+def build_policy_body(context: typer.Context) -> dict[str, Any]:
+    """Build the task policy for an API request from the command's options. Raises UsageError."""
+    given = read_policy_options(context)
+    return given | {
+        "gates": parse_gate_options(given.get("gates", ())) or None,
+        "windows": read_window_options(given.get("windows")),
+        "host_command": split_command_option(given.get("host_command", ""), "--host-command"),
     }
 
 

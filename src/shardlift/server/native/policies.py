@@ -12,7 +12,7 @@ def apply_request_policy[RequestT: (UpgradeRequest, MigrateRequest, ReplaceReque
     caller: ClusterCaller, request: RequestT, body: PolicyBody, *, canary: bool = False
 ) -> RequestT:
     """Return the request with the body's policy applied. `canary` is the default if the body omits it."""
-    policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
+    policy = replace(request.policy, **body.model_dump(exclude={"canary", "gates", "windows"}))
     # Authorize first, so that a 403 takes precedence over a 400 for an invalid gate or window.
     authorize_request_values(caller.service.spare_hosts, caller.cluster, replace(request, policy=policy))
     canary = canary and not body.downtime if body.canary is None else body.canary

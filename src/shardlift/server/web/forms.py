@@ -1,13 +1,15 @@
 """Form handling. A rejected form keeps its values and shows each error next to its field."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from starlette.responses import HTMLResponse
 
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Finding, Policy
+from shardlift.model.policy import POLICY_OPTIONS
 from shardlift.server.audit import ERROR_CODE_KEY
 from shardlift.server.errors import to_native_error
 from shardlift.server.web.rendering import render_content, render_full_page
@@ -17,6 +19,9 @@ from shardlift.server.web.views.markup import render_message_html
 from shardlift.server.web.visitors import Visitor
 from shardlift.service.tasks.policies import parse_policy
 from shardlift.summary.wording import to_sentence
+
+POLICY_CHECKBOXES = tuple(name for name in POLICY_OPTIONS if getattr(Policy(), name) is False and name != "by_hand")
+"""The policy's Boolean fields, each a checkbox of the same name. The cluster's type decides `by_hand`."""
 
 
 @dataclass(slots=True)
@@ -96,6 +101,7 @@ class Form:
     def gates(self) -> dict[str, str]:
         return {name: self[name] for name in LIMITS if self[name]}
 
-    def parse_policy(self) -> Policy:
-        """Build a task policy from the canary, maintenance window and gate fields. Raises UsageError."""
-        return parse_policy(self["canary"] == "yes", self.gates, self.windows)
+    def parse_policy(self, checkboxes: Iterable[str]) -> Policy:
+        """Build a task policy from the given checkboxes, the maintenance window and the gates. Raises UsageError."""
+        checked: dict[str, Any] = {name: self[name] == "yes" for name in checkboxes}
+        return replace(parse_policy(False, self.gates, self.windows), **checked)

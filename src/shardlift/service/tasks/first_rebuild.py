@@ -111,7 +111,7 @@ def _report_delay(obstacle: Finding) -> Finding:
 def _advise_upgrade(
     upgrade: ResolvedUpgrade, request: UpgradeRequest, steps: Sequence[str], *, needs_downtime: bool
 ) -> str:
-    command = _format_command(upgrade, request, needs_downtime=needs_downtime)
+    command = format_rebuild_command(upgrade, request, needs_downtime=needs_downtime)
     dashboards = "stop Dashboards, and " if request.system_indices else ""
     start = advise("{}let the upgrade rebuild them first: `{}`", dashboards, command)
     if not steps:
@@ -120,19 +120,17 @@ def _advise_upgrade(
     return "in this order: " + join_remedies("; ", numbered)
 
 
-def _format_command(upgrade: ResolvedUpgrade, request: UpgradeRequest, *, needs_downtime: bool) -> str:
+def format_rebuild_command(upgrade: ResolvedUpgrade, request: UpgradeRequest, *, needs_downtime: bool) -> str:
+    """Return the `shardlift upgrade` command for a request, with the options that its cluster needs."""
     policy = request.policy
     downtime = policy.downtime or needs_downtime
     cluster_type = get_cluster_type(upgrade.cluster.driver)
     has_default_canary = downtime or policy.canary != cluster_type.is_provisioned
     body = asdict(request) | {"image": upgrade.target.reference, "rehearse": upgrade.rehearse}
     body |= {"strategy": None, "batch_size": 1} if needs_downtime else {}
-    body["policy"] = {
+    body["policy"] = policy.as_options() | {
         "downtime": downtime,
         "canary": None if has_default_canary else policy.canary,
-        "gates": policy.gates and policy.gates.as_options(),
-        "windows": [str(window) for window in policy.windows],
         "by_hand": policy.by_hand or (cluster_type.by_hand and not policy.host_command),
-        "host_command": policy.host_command,
     }
     return format_upgrade_command(upgrade.cluster.name, body, "--watch")

@@ -21,7 +21,7 @@ from shardlift.model import Cluster
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.planning.estimates.initial_estimate import estimate_batch_durations_s
 from shardlift.server.http_server import URL_MAX_BYTES
-from shardlift.server.web.forms import Form
+from shardlift.server.web.forms import POLICY_CHECKBOXES, Form
 from shardlift.server.web.rendering import PageContent, render_content, render_full_page
 from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.slow_pages import serve_check_page
@@ -33,7 +33,7 @@ from shardlift.summary import check_loader, check_summary, state_loader
 
 router = APIRouter()
 
-_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window", "downtime", "unrehearsed", "ignore_rules")
+_FIELDS = ("node", "zone", "target", "host", "dead", *POLICY_CHECKBOXES, "window", "unrehearsed", "ignore_rules")
 _FIELD_ALIASES = {"value": "node", "source_az": "zone", "target_az": "target"}
 
 
@@ -44,11 +44,9 @@ class NodeOperation(StrEnum):
 
 
 def _build_request(visit: Visitor, cluster: Cluster, kind: NodeOperation, form: Form) -> Move:
-    policy = replace(
-        form.parse_policy(), by_hand=not isinstance(visit.service.backend.get_cluster_driver(cluster), Driver)
-    )
+    by_hand = not isinstance(visit.service.backend.get_cluster_driver(cluster), Driver)
+    policy = replace(form.parse_policy(POLICY_CHECKBOXES if kind is NodeOperation.RESTART else ()), by_hand=by_hand)
     if kind is NodeOperation.RESTART:
-        policy = replace(policy, reboot=form["reboot"] == "yes", downtime=form["downtime"] == "yes")
         return RestartRequest(
             cluster.id,
             "node" if form["node"] else "role",

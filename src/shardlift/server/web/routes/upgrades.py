@@ -15,10 +15,11 @@ from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Driver, Provisioner
 from shardlift.model import Cluster, Strategy, Task
+from shardlift.model.policy import POLICY_OPTIONS
 from shardlift.model.requests import RULE_FLAGS, UpgradeRequest
 from shardlift.planning.estimates.initial_estimate import estimate_batch_durations_s
 from shardlift.server.http_server import URL_MAX_BYTES
-from shardlift.server.web.forms import Form
+from shardlift.server.web.forms import POLICY_CHECKBOXES, Form
 from shardlift.server.web.rendering import (
     PageContent,
     make_download_response,
@@ -41,9 +42,10 @@ from shardlift.summary.phase import Phase
 router = APIRouter()
 
 _FLAGS = (*RULE_FLAGS, "reindex", "system_indices")  # checkboxes named after request fields
+_POLICY_FLAGS = tuple(name for name in POLICY_CHECKBOXES if not POLICY_OPTIONS[name].is_restart_only)
 # `chosen` marks a submitted form, in which a missing checkbox means no.
 FIELDS = (
-    "image", "chosen", "canary", "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed", "downtime",
+    "image", "chosen", *_POLICY_FLAGS, "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed",
     "ignore_rules", "no_snapshot", "repository",
 )  # fmt: skip
 _BATCH_MAX = 1000
@@ -89,7 +91,7 @@ def parse_upgrade_form(service: Service, cluster: Cluster, form: Form) -> Upgrad
         repository=form["repository"],
         batch_size=int(batch),
         ignore_rules=form.ignored_rules,
-        policy=replace(form.parse_policy(), by_hand=by_hand, downtime=downtime),
+        policy=replace(form.parse_policy(_POLICY_FLAGS), by_hand=by_hand),
         rehearse=False if form["unrehearsed"] == "yes" else None,
     )
 

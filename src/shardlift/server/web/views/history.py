@@ -1,6 +1,6 @@
 """View models for a task's history and policy."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -12,6 +12,7 @@ from shardlift.summary.activity import describe_audit_action
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import AuditRecord, SummaryState
 from shardlift.summary.interruptions import describe_interruption
+from shardlift.summary.policy_summary import describe_policy
 from shardlift.summary.wording import NOUNS, as_node_name, as_quantity, format_count, format_timespan, join_text, text
 
 _ACTIONS = {
@@ -124,13 +125,14 @@ def _describe_end(task: Task) -> tuple[SummaryState, str]:
 
 def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
     """Yield (label, value) pairs that describe a task's plan and policy."""
-    yield from _describe_plan(task.plan)
+    plan_rows = dict(_describe_plan(task.plan))
+    yield from plan_rows.items()
     if task.plan.rule_options.snapshot is False:
         yield "Snapshot", "Waived"
     yield from ((stage.name, stage.text) for stage in task.snapshot_stages)
     if task.policy.canary:
         yield "Canary", _describe_canary_state(task)
-    yield from _describe_policy(task.policy)
+    yield from _describe_policy(task.policy, plan_rows)
 
 
 def _describe_canary_state(task: Task) -> str:
@@ -151,12 +153,12 @@ def describe_planned_options(plan: Plan | None, policy: Policy) -> Iterator[tupl
 
     `plan` is None if a blocking finding prevented planning.
     """
-    if plan is not None:
-        yield from _describe_plan(plan)
+    plan_rows = {} if plan is None else dict(_describe_plan(plan))
+    yield from plan_rows.items()
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
     wait_text = text("{} goes first, and waits for approval", as_node_name(first) if first else "One node")
     yield "Canary", wait_text if policy.canary else "None"
-    yield from _describe_policy(policy)
+    yield from _describe_policy(policy, plan_rows)
 
 
 def _describe_plan(plan: Plan) -> Iterator[tuple[str, str]]:
@@ -171,11 +173,10 @@ def _describe_plan(plan: Plan) -> Iterator[tuple[str, str]]:
         yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
 
 
-def _describe_policy(policy: Policy) -> Iterator[tuple[str, str]]:
-    if policy.is_operator_managed:
-        yield "Host operations", "An operator runs the commands" if policy.by_hand else "Your host command runs them"
-    yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None (any time)"
-    yield "Gates", _describe_gates(policy) or "None"
+def _describe_policy(policy: Policy, plan_rows: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield the rows that neither the plan nor the canary's state has supplied."""
+    rows = describe_policy(policy.as_options()) | {"Gates": _describe_gates(policy) or "None"}
+    yield from ((label, value) for label, value in rows.items() if label not in {*plan_rows, "Canary"})
 
 
 def _describe_gates(policy: Policy) -> str:
