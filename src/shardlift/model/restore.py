@@ -1,12 +1,17 @@
 """Data types for snapshot restores: contents, options, conflicts and progress."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from shardlift.messages.remedy import join_remedies
 
 NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, policies and aliases
+
+# Kinds of `MissingDependency`.
+UNCHECKED = "dependency_check"
+NOT_SUSPENDED = "lifecycle_suspension"
+DETACHED = "backing_index"
 
 IndexSettings = Mapping[str, str]
 """Flat `index.*` settings."""
@@ -156,6 +161,21 @@ class RestoreReport:
         )
         return join_remedies(" ", texts).commands
 
+    def find_unchecked(self) -> MissingDependency | None:
+        """Return the entry that says that the cluster's objects could not be read, if there is one."""
+        return next((entry for entry in self.missing if entry.kind == UNCHECKED), None)
+
+    def add_earlier_changes(self, earlier: RestoreReport) -> RestoreReport:
+        """Add what an earlier run has created and suspended, unless this report has a newer result for the index."""
+        known = {entry.index for entry in self.suspended} | {entry.index for entry in self.unmanaged}
+        known |= {entry.name for entry in self.missing if entry.kind == NOT_SUSPENDED}
+        return replace(
+            self,
+            created=tuple(dict.fromkeys((*earlier.created, *self.created))),
+            suspended=(*(entry for entry in earlier.suspended if entry.index not in known), *self.suspended),
+            unmanaged=(*(entry for entry in earlier.unmanaged if entry.index not in known), *self.unmanaged),
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class IndexRestore:
@@ -179,6 +199,10 @@ class IndexRestore:
     problem: str = ""
     node_id: str = ""
     cause: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        return self.left > self.failed
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from shardlift.errors import ConnectionProblem, EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, ClusterSettings, Health, ObservedHealth, ObservedNode, ShardCopy
 from shardlift.model.disk import get_flood_stage_headroom, is_above_watermark
+from shardlift.model.restore import IndexRestore
 from shardlift.model.time_series import STEP_S, LoadCounters
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import active_timeout
@@ -45,7 +46,9 @@ class ClusterReading:
     gives the reason. If all three fields are unset, the query is still pending.
 
     `load`: the load over at least the last 15 seconds.
-    `unavailable_shards`: the number of shards without an active copy, by index. Only set for a red cluster.
+    `unavailable_shards`: the number of shards without an active copy, by index. Only set for a red cluster. It
+    omits those that the engine is restoring.
+    `restores`: the indices of each snapshot that the engine is restoring, or has failed to restore.
     `last_known_nodes`: the nodes in the last response, if the cluster is unreachable.
     `flood_stage_nodes`: the data nodes above the flood-stage watermark.
     `connection_problem`: the kind of `problem`.
@@ -67,6 +70,7 @@ class ClusterReading:
     unresponsive: tuple[str, ...] = ()
     archived: tuple[str, ...] = ()
     has_uncounted_shards: bool = False
+    restores: tuple[IndexRestore, ...] = ()
 
     @property
     def has_unavailable_shards(self) -> bool:
@@ -175,6 +179,9 @@ class Monitor:
                 members = (await engine.fetch_members()).by_name if health.nodes > len(nodes) else {}
                 unresponsive = tuple(sorted(members.keys() - {node.name for node in nodes}))
                 is_red = health.status is Health.RED and health.is_state_recovered
+                # A task makes copies initialize all the time, and Shardlift starts no restore during one.
+                is_filling = health.status is Health.YELLOW and health.initializing and cluster.busy_with is None
+                restores = await self._read_restores(cluster) if is_red or is_filling else ()
                 lost = await self._read_unavailable_shards(cluster) if is_red else {}
                 settings = await self._fetch_settings(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
@@ -200,7 +207,8 @@ class Monitor:
             at,
             health,
             nodes,
-            unavailable_shards=lost or {},
+            unavailable_shards=_omit_restoring_shards(lost or {}, restores),
+            restores=restores,
             has_uncounted_shards=lost is None,
             flood_stage_nodes=flooded,
             unresponsive=unresponsive,
@@ -222,6 +230,17 @@ class Monitor:
 
         return await self.fetch_cached(("unavailable shards", cluster.id), count, fresh_s=0)
 
+    async def _read_restores(self, cluster: Cluster) -> tuple[IndexRestore, ...]:
+        """Return the restores with pending primaries. If they are unknown, no shard counts as being restored."""
+
+        async def fetch(_last: object) -> tuple[IndexRestore, ...]:
+            async with self._backend.open_engine(cluster) as engine:
+                restored = (await engine.restores.fetch_progress()).restored
+            pending = {index.snapshot for index in restored if index.left}
+            return tuple(index for index in restored if index.snapshot in pending)
+
+        return await self.fetch_cached(("restores", cluster.id), fetch, fresh_s=0) or ()
+
     async def _fetch_settings(self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]) -> ClusterSettings:
         """Return the cached cluster settings. If they indicate a problem, they are fetched again to confirm it."""
         read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
@@ -240,6 +259,10 @@ def _list_nodes_above_flood_stage(nodes: Sequence[ObservedNode], settings: Clust
         if node.is_data_node and not node.is_dedicated_frozen_node
         if any(is_above_watermark(disk, get_flood_stage_headroom, settings) for disk in node.disks)
     )
+
+
+def _omit_restoring_shards(lost: Mapping[str, int], restores: Sequence[IndexRestore]) -> dict[str, int]:
+    return dict(Counter(lost) - Counter({index.index: index.left - index.failed for index in restores}))
 
 
 def _count_unavailable_shards(copies: tuple[ShardCopy, ...]) -> dict[str, int]:

@@ -32,6 +32,7 @@ from shardlift.model.changes import ClusterChange
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.planning.restore.interruption import format_open_request
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
 from shardlift.planning.restore.safety_snapshot import (
     is_shard_unreadable,
@@ -75,11 +76,6 @@ async def set_indices_closed(changes: ChangeSender, indices: Sequence[str], *, c
 
     change = ClusterChange(_CLOSING_SUBJECT, f"{'close' if closed else 'open'} {_format_indices(indices)}")
     await changes.send(change, lambda: restores.set_closed(indices, closed=closed), is_applied)
-
-
-def _format_open_request(indices: Sequence[str]) -> str:
-    placeholders = ",".join(["{}"] * len(indices))
-    return request("POST {}/_open".replace("{}", placeholders), *indices)
 
 
 def _format_indices(indices: Sequence[str]) -> str:
@@ -206,7 +202,7 @@ class OverwriteGuard:
             yield
         except ShardliftError as error:
             if stuck := [batch for batch in closed if not await self._reopen_indices(batch)]:
-                requests = (_format_open_request(batch) for batch in stuck)
+                requests = (format_open_request(batch) for batch in stuck)
                 names = _format_indices([index for batch in stuck for index in batch])
                 error.remedy = advise("{} may still be closed: {}", names, join_remedies(" and ", requests))
             raise

@@ -40,6 +40,7 @@ from shardlift.releases.packages import find_config_dir, find_systemd_unit
 from shardlift.summary.data import SummaryState
 from shardlift.summary.failure import find_first_failure
 from shardlift.summary.phase import Absence, Phase, get_absent_nodes, get_task_phase
+from shardlift.summary.restore_state import RestoreState
 
 _ELECTION_GRACE = timedelta(seconds=30)  # a cluster briefly has no master when its master steps down or stops
 _RECENT_PERIOD = timedelta(days=1)
@@ -84,6 +85,7 @@ class ClusterState:
     `later_clusters`: the clusters whose upgrades an abort would cancel. Not loaded for cluster lists.
     `rebuild`: a running rebuild that is not part of a path, or one that has ended since the latest task started.
     `policy_findings`: what is wrong with the lifecycle policies. Only loaded for a summary.
+    `restores`: not loaded for a task that has ended, and needs nothing.
     """
 
     cluster: Cluster
@@ -105,6 +107,7 @@ class ClusterState:
     later_clusters: tuple[str, ...] = ()
     rebuild: Job | None = None
     policy_findings: tuple[Finding, ...] = ()
+    restores: RestoreState = field(default_factory=RestoreState)
 
     @cached_property
     def phase(self) -> Phase:
@@ -175,10 +178,15 @@ class ClusterState:
             return SummaryState.NEEDS_OPERATOR
         if self.is_rebuilding or self.phase in _STATES:
             return SummaryState.RUNNING if self.is_rebuilding else _STATES[self.phase]
-        if self.held_canary is not None or self.unrotated_repositories or self.breakages:
+        if (
+            self.held_canary is not None
+            or self.unrotated_repositories
+            or self.breakages
+            or self.restores.needs_operator
+        ):
             return SummaryState.NEEDS_OPERATOR
-        if self.reading.health is None:
-            return SummaryState.UNKNOWN
+        if self.restores.is_running or self.reading.health is None:
+            return SummaryState.RUNNING if self.restores.is_running else SummaryState.UNKNOWN
         return SummaryState.OK if self.newer_image is None else SummaryState.UPGRADABLE
 
     @property

@@ -75,7 +75,8 @@ def describe_client_impact(cluster_state: ClusterState) -> Fact:
     before = None if cluster_state.is_idle else cluster_state.series.before
     slow = "Requests that involve an unresponsive node can be delayed" if cluster_state.unresponsive_nodes else ""
     if (
-        concern := slow
+        concern := _describe_restore_impact(cluster_state)
+        or slow
         or _describe_load_balancer_risk(cluster_state)
         or (reading.load is not None and _describe_slowdown(reading.load, before))
     ):
@@ -87,6 +88,14 @@ def describe_client_impact(cluster_state: ClusterState) -> Fact:
             f"{format_count(reading.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node",
         )
     return Fact(label, "No", _describe_search_latency(reading.load, before))
+
+
+def _describe_restore_impact(cluster_state: ClusterState) -> str:
+    if closed := {name for entry in cluster_state.restores.unfinished for name in entry.closed}:
+        return f"Searches and writes fail on {format_count(len(closed), 'closed index', 'closed indices')}"
+    if restoring := sum(index.is_running for index in cluster_state.reading.restores):
+        return f"{format_count(restoring, 'index is', 'indices are')} unavailable until restored"
+    return "An index is unavailable until restored" if cluster_state.restores.starting else ""
 
 
 def _describe_unreachable_impact(cluster_state: ClusterState) -> tuple[str, str]:

@@ -31,6 +31,7 @@ from shardlift.store.breakages import update_breakages
 from shardlift.store.time_series import load_series
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
 from shardlift.summary.phase import Phase
+from shardlift.summary.restore_state import load_restore_states
 lazy from shardlift.execution.breakages import BreakageCheck
 lazy from shardlift.planning.policy_findings import iter_policy_findings
 
@@ -87,7 +88,12 @@ async def load_cluster_states(
     states = [
         replace(state, path=paths.get(state.cluster.id), rebuild=rebuilds.get(state.cluster.id)) for state in states
     ]
-    return [await _mark_if_unattended(service, cluster_state) for cluster_state in states]
+    return [await _mark_if_unattended(service, state) for state in await _add_restores(service, states)]
+
+
+async def _add_restores(service: Service, states: Sequence[ClusterState]) -> list[ClusterState]:
+    restores = await load_restore_states(service, [(state.cluster, state.reading) for state in states])
+    return [replace(state, restores=own) for state, own in zip(states, restores, strict=True)]
 
 
 async def _retest_breakages(service: Service, cluster: Cluster) -> Cluster:
@@ -136,6 +142,7 @@ async def load_cluster_state(
     else:
         path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
     rebuild = await _find_recent_rebuild(service, cluster, newest) if task is None else None
+    of_cluster = task is None
     task = task if superseded else newest
     await _poll_cluster_if_stale(service, cluster, newest, fresh_s, wait_for_reading=wait_for_reading)
     cluster = await _retest_breakages(service, cluster)
@@ -146,6 +153,8 @@ async def load_cluster_state(
         rebuild=rebuild,
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
+    if of_cluster or not state.is_idle:
+        (state,) = await _add_restores(service, [state])
     if state.can_approve and (details := await fetch_cluster_details(service, state, SNAPSHOTS_TIMEOUT_S)):
         state = replace(state, snapshots=_get_approval_coverage(state, details))
     if path is not None and path.status is UpgradePathStatus.RUNNING:

@@ -64,13 +64,16 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             and cluster_state.expected_down_nodes
             and not (cluster_state.down_nodes or cluster_state.unattended)
         )
+        is_restoring = cluster_state.restores.is_running and cluster_state.problem is None
+        remark = " during the restore" if is_restoring and health.status is not Health.GREEN else ""
         yield Fact(
             "health",
-            f"{health.status}{' as expected' if expected else ''}",
+            f"{health.status}{' as expected' if expected else remark}",
             join_text((*parts, f"data disks up to {max(disks):.0f}% full" if disks else ""), ", "),
         )
         clients = describe_client_impact(cluster_state)
         is_healthy = health.status is Health.GREEN and not reading.flood_stage_nodes and cluster_state.is_idle
+        is_healthy &= not any(entry.closed for entry in cluster_state.restores.unfinished)
         if cluster_state.is_rebuilding and cluster_state.problem is None:
             yield Fact("clients", "an index rejects writes while it is being copied")
         elif not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):

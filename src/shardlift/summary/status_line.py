@@ -11,6 +11,7 @@ from shardlift.summary.failure import get_short_failure_cause
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
 from shardlift.summary.rebuild_summary import describe_rebuild_progress
+from shardlift.summary.restore_status import format_restore_line
 from shardlift.summary.rollback_data import describe_rollback_data
 from shardlift.summary.task_phases.active import describe_remaining_downtime, estimate_remaining_s
 from shardlift.summary.task_phases.waiting import list_closed_gates
@@ -55,9 +56,11 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
 
 
 def _describe_leftover(cluster_state: ClusterState) -> tuple[str, str] | None:
-    """Describe what an ended task has left for an operator."""
+    """Describe a restore, or what an ended task has left for an operator."""
     if held := cluster_state.held_canary:
         return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
+    if restore := format_restore_line(cluster_state):
+        return restore
     if cluster_state.unrotated_repositories:
         return "Backups need an operator:", "a repository was not rotated after the rollback"
     return ("Needs an operator:", describe_breakages(cluster_state.breakages)) if cluster_state.breakages else None

@@ -30,6 +30,7 @@ from shardlift.summary.phase import Phase
 from shardlift.summary.policies import add_idle_policies, add_policy_steps
 from shardlift.summary.rebuild_summary import add_rebuild, add_rebuild_results, summarize_ended_rebuild
 from shardlift.summary.recovery_options import describe_point_of_no_return
+from shardlift.summary.restore_status import add_restores
 from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import (
     add_policy_findings,
@@ -65,6 +66,7 @@ async def summarize_cluster(
     summary = add_leftover_settings_step(summary, cluster_state)
     summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
     summary = await _add_rebuild(service, summary, cluster_state, may_act=may_act)
+    summary = add_restores(summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -97,6 +99,7 @@ async def summarize_task_or_upgrade_path(
         noun, _ = describe_unattended_task(cluster_state)
         summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
     summary = await _add_rebuild(service, summary, cluster_state, may_act=may_act)
+    summary = add_restores(summary, cluster_state, may_act=may_act)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )

@@ -241,7 +241,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
     "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
-    "overwrite._format_open_request": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
+    "interruption.format_open_request": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
     # Commands on hosts
     "host_commands._iter_apt_install": VerifiedRemedy(1, _CONTRACT),
     "host_commands._iter_demo_guard": VerifiedRemedy(1, _CONTRACT),

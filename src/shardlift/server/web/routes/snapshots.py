@@ -3,10 +3,11 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from http import HTTPStatus
 from urllib.parse import urlencode
 
 from fastapi import APIRouter
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, ShardliftError
@@ -35,9 +36,10 @@ _RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 @authorize_as(Permission.OPEN_PAGE)
 async def show_snapshots(visit: VisitorDep, name: str) -> Response:
     cluster = await visit.load_cluster(name)
-    if report := find_result(visit, RestoreReport):
-        return render_full_page(visit, await _render_snapshots(visit, cluster, Form({}), report=report))
-    return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({})))
+    report = find_result(visit, RestoreReport)
+    if report is None and "result" in visit.request.query_params:  # it has expired, or belongs to another session
+        return RedirectResponse(visit.request.url.path, HTTPStatus.SEE_OTHER)
+    return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({}), report=report))
 
 
 def _list_snapshot_choices(snapshots: Sequence[Snapshot]) -> list[tuple[str, str]]:
