@@ -13,7 +13,7 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.state_loader import attach_recovery_task, find_target_image
 
 _TASKS_MAX = 100
-_REPORT_ENTRY = re.compile(r"<li><time>([^<]*)</time>(.*)</li>")
+_ENTRY_START = "<li><time>"
 _TAG = re.compile(r"<[^<>]*>")
 
 
@@ -69,4 +69,5 @@ class HistoryLedger:
 
     async def _read_report(self, task: Task) -> list[Entry]:
         report = await build_task_report(self._service, task)
-        return [Entry(at, html.unescape(_TAG.sub("", line))) for at, line in _REPORT_ENTRY.findall(report.html)]
+        lines = (line.partition("</time>") for line in report.html.splitlines() if line.startswith(_ENTRY_START))
+        return [Entry(at.removeprefix(_ENTRY_START), html.unescape(_TAG.sub("", rest))) for at, _, rest in lines]
