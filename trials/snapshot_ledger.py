@@ -141,6 +141,10 @@ class RepositoryInvariant:
                 if not self._is_excused:
                     self.report_violation(f"a snapshot fills the disk of {node.name} beyond the high watermark")
 
+    def record_deletion(self, name: str) -> None:
+        """Note that another client deletes a snapshot, so that the next action on a host is not blamed."""
+        self._existing -= {name}
+
     def record_side_effect(self, call: str, where: str) -> None:
         """Only a request to the engine may delete a snapshot."""
         before, self._existing = self._existing, frozenset(self.world.snapshots)

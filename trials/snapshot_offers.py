@@ -112,6 +112,7 @@ class SnapshotOfferChecker:
             return []
         recent = [snapshot for snapshot in restorable if snapshot.ended_at and snapshot.ended_at >= promised]
         covered = {index for snapshot in recent for index in snapshot.indices or ()}
+        covered |= {f"rebuilt-{oldest.version.major}-{index}" for index in covered}  # it still opens their originals
         return [
             f"the check offers a snapshot of {index} that {oldest.version} cannot restore"
             for index in sorted((existing & self._world.indices.keys()) - covered - set(coverage.missing))[:1]
