@@ -1,6 +1,7 @@
 """Trials that abort one member of an upgrade group: before its task, at its canary, or at a random point."""
 
 import random
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -9,8 +10,8 @@ from shardlift.background.loops import Loops
 from shardlift.engine.protocol import Engine
 from shardlift.errors import RefusedError
 from shardlift.hosts.protocol import Provisioner
-from shardlift.model import Cluster, Policy, Strategy, Task, TaskStatus, WaitKind
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model import Cluster, Image, Policy, Strategy, Task, TaskStatus, WaitKind
+from shardlift.model.requests import Control, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.interceptors import Interceptor
@@ -18,8 +19,10 @@ from shardlift.simulator.world import SimWorld
 from trials.canaries import CanaryInvariant
 from trials.cluster import IMAGES, OLD, TARGET, build_cluster_record, build_simulated_cluster
 from trials.invariants import Invariants
+from trials.path_controls import control_path
 from trials.process import SimulatedProcess
 from trials.scenario import ScenarioFault, ScenarioIndex, ScenarioNode, TrialScenario, TriggeredFault
+from trials.trial import Trial
 from trials.triggered_faults import TriggeredFaultTrial
 
 FIRST_GROUP_SEED = 6_000_000
@@ -30,12 +33,14 @@ _TRIAL_TIMEOUT_S = 3600.0
 _POLL_INTERVAL_S = 5.0
 
 
-class _GroupBackend(SimBackend):
+class GroupBackend(SimBackend):
     """A backend with a simulated cluster for each cluster ID."""
 
-    def __init__(self, worlds: dict[str, SimWorld], interceptor: Interceptor | None = None) -> None:
-        super().__init__(next(iter(worlds.values())), IMAGES, interceptor)
-        self._backends = {key: SimBackend(world, IMAGES, interceptor) for key, world in worlds.items()}
+    def __init__(
+        self, worlds: dict[str, SimWorld], images: tuple[Image, ...], interceptor: Interceptor | None = None
+    ) -> None:
+        super().__init__(next(iter(worlds.values())), images, interceptor)
+        self._backends = {key: SimBackend(world, images, interceptor) for key, world in worlds.items()}
 
     def open_engine(self, cluster: Cluster) -> Engine:
         return self._backends[cluster.id].open_engine(cluster)
@@ -44,9 +49,20 @@ class _GroupBackend(SimBackend):
         return self._backends[cluster.id].get_driver(cluster.driver)
 
 
-class _GroupInvariants(Invariants):
+class GroupInvariants(Invariants):
     def check_side_effect(self, process: SimulatedProcess, call: str, where: str) -> None:
         """Skip the checks that assume a single cluster. The other trials cover them."""
+
+
+def build_members(trial: Trial, names: Sequence[str]) -> tuple[list[Cluster], dict[str, SimWorld]]:
+    """Return the trial's cluster followed by a similar one for each name, and their simulations by cluster ID."""
+    clusters, worlds, scenario = [trial.cluster], {trial.cluster.id: trial.world}, trial.scenario
+    for number, name in enumerate(names, 1):
+        record = build_cluster_record(replace(scenario, seed=scenario.seed + number), trial.clock.now, trial.images[0])
+        nodes = tuple(replace(node, http_port=9200 + number, transport_port=9300 + number) for node in record.nodes)
+        clusters.append(replace(record, name=name, nodes=nodes))
+        worlds[record.id] = build_simulated_cluster(scenario, clusters[-1], trial.clock)
+    return clusters, worlds
 
 
 class GroupTrial(TriggeredFaultTrial):
@@ -64,16 +80,9 @@ class GroupTrial(TriggeredFaultTrial):
         if point := rng.choice((None, None, 1, rng.randint(1, 40), rng.randint(1, 600))):  # otherwise at the canary
             mishaps.append(TriggeredFault("request", 0, point, ScenarioFault(0.0, "abort")))
         super().__init__(scenario, home, template, IMAGES, mishaps)
-        self.invariants = _GroupInvariants(self.world, self.clock, self.path, str(TARGET.version))
+        self.invariants = GroupInvariants(self.world, self.clock, self.path, str(TARGET.version))
         self.invariants.on_violation = self.violation_event.set
-        self._clusters = [self.cluster]
-        self._worlds = {self.cluster.id: self.world}
-        for number, name in enumerate(_NAMES[1:], 1):
-            record = build_cluster_record(replace(scenario, seed=seed + number), self.clock.now)
-            nodes = tuple(replace(node, http_port=9200 + number, transport_port=9300 + number) for node in record.nodes)
-            record = replace(record, name=name, nodes=nodes)
-            self._clusters.append(record)
-            self._worlds[record.id] = build_simulated_cluster(scenario, record, self.clock)
+        self._clusters, self._worlds = build_members(self, _NAMES[1:])
         self._canaries = {
             key: CanaryInvariant(world, self.invariants.report_violation, TARGET.id)
             for key, world in self._worlds.items()
@@ -88,9 +97,12 @@ class GroupTrial(TriggeredFaultTrial):
             canary.check()
 
     def _build_backend(self, process: SimulatedProcess) -> SimBackend:
-        return _GroupBackend(
-            self._worlds, self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
+        return GroupBackend(
+            self._worlds, IMAGES, self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
         )
+
+    def build_operator_backend(self) -> SimBackend:
+        return GroupBackend(self._worlds, IMAGES)
 
     def _handle_commit(self) -> str:
         return ""
@@ -105,7 +117,7 @@ class GroupTrial(TriggeredFaultTrial):
 
         async def abort(service: Service) -> bool:
             with suppress(RefusedError):  # an earlier request has ended it
-                await (service.upgrade_paths.abort(cluster) if task is None else service.abort(task.id))
+                await (control_path(service, Control.ABORT, cluster) if task is None else service.abort(task.id))
             return True
 
         self._is_aborted = True

@@ -96,9 +96,12 @@ class Invariants:
 
     def query_first_row(self, statement: str) -> Any:
         """Run a query on the trial's database and return the first row, or None."""
+        return next(iter(self.query_rows(statement)), None)
+
+    def query_rows(self, statement: str) -> list[Any]:
         if self._reader is None:
             self._reader = sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
-        return next(iter(self._reader.execute(statement).fetchall()), None)
+        return self._reader.execute(statement).fetchall()
 
     def record_plan(self, plan: Plan) -> None:
         """Record which nodes the new task may take down at the same time."""

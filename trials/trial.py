@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -166,6 +167,9 @@ class Trial:
         process.on_commit = self.wait_for_watcher
         return SimBackend(self.world, self.images, interceptor, self.build_driver(interceptor))
 
+    def build_operator_backend(self) -> SimBackend:
+        return SimBackend(self.world, self.images)
+
     def build_driver(self, interceptor: Interceptor) -> SimDriver:
         return SimDriver(self.world, interceptor)
 
@@ -192,7 +196,7 @@ class Trial:
     async def run(self) -> TrialResult:
         asyncio.get_running_loop().set_task_factory(create_process_task)
         database = connect(self.path, lambda: SynchronousConnection(self.path, _OperatorHooks(self)))
-        service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
+        service = Service(database, self.build_operator_backend(), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
         if self.series is not None:
@@ -365,8 +369,9 @@ class Trial:
             self.invariants.log_event(f"a person {'rejects' if is_rejecting else 'approves'} the held canary")
             if not is_rejecting:
                 self.invariants.canary.permit_shards()
+            approve = partial(service.approve, force=tries > _RETRIES_MAX + 1)
             try:
-                await (service.reject if is_rejecting else service.approve)(held.task_id)
+                await (service.reject if is_rejecting else approve)(held.task_id)
             except ShardliftError as error:
                 self.invariants.log_event(f"refused: {error.message}")
 

@@ -21,12 +21,13 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
-from shardlift.model.requests import UpgradeKind, UpgradeRequest
+from shardlift.model.requests import Control, UpgradeKind, UpgradeRequest
 from shardlift.operations import OperationStatus
 from shardlift.planning.paths.versions import find_index_version_problem
 from shardlift.service.service import Service
 from shardlift.simulator.interceptors import Interceptor
 from trials.faults import inject_fault
+from trials.path_controls import control_path
 from trials.paths.hosts import HostStagingState, SlowStagingDriver
 from trials.paths.invariants import PathInvariants
 from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
@@ -105,7 +106,9 @@ class PathTrial(TriggeredFaultTrial):
         hops = self.invariants.hops
         singly = self.scenario.request_mode is PathRequestMode.SINGLY
         if kind == "resume" and not singly:
-            await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+            await self._send_request(
+                "resume the path", lambda service: control_path(service, Control.RESUME, self.cluster)
+            )
         elif kind == "pause" and hops:
             await self._send_request("pause the task", lambda service: service.pause(hops[-1]))
         while kind.startswith("abort") and not self.invariants.aborted:
@@ -116,7 +119,7 @@ class PathTrial(TriggeredFaultTrial):
                 self.invariants.aborted |= singly and ended is not None and ended.error is not None
             if kind == "abort" and not singly:
                 path = await self._send_request(
-                    "abort the path", lambda service: service.upgrade_paths.abort(self.cluster)
+                    "abort the path", lambda service: control_path(service, Control.ABORT, self.cluster)
                 )
                 self.invariants.aborted |= path is not None
             elif hops and self.invariants.status is not TaskStatus.SUCCESS:
@@ -244,6 +247,7 @@ class PathTrial(TriggeredFaultTrial):
             self._handle_failure("the path", f"{wait.reason} {wait.evidence.get('findings', '')}")
             for name, snapshot in list(self.world.snapshots.items()):
                 if snapshot.state is SnapshotState.PARTIAL:
+                    self.invariants.repository.record_deletion(name)
                     del self.world.snapshots[name]
             if self.series is not None:
                 await self.clock.sleep(_POLL_INTERVAL_S)  # for the replicas of a released index
@@ -256,7 +260,7 @@ class PathTrial(TriggeredFaultTrial):
             await self._rebuild_indices(service, self.images[path.begun + 1])
             if self.series is not None:  # the path may have continued by itself during a pause for the policy
                 return
-        await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+        await self._send_request("resume the path", lambda service: control_path(service, Control.RESUME, self.cluster))
 
     def _has_incompatible_indices(self, image: Image) -> bool:
         indices = self.world.indices.values()

@@ -5,8 +5,9 @@ from dataclasses import dataclass, replace
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Cluster, Task, UpgradePathStatus
-from shardlift.model.requests import PolicyChange, UpgradeRequest
+from shardlift.model.requests import Control, PolicyChange, UpgradeRequest
 from shardlift.service.service import Service
+from trials.path_controls import control_path
 
 _VALUED_OPTIONS = {"--to", "--for", "--strategy", "--batch-size", "--gate", "--window", "--ignore-rule", "--via"}
 _READ_ONLY = (
@@ -39,7 +40,7 @@ class CommandSender:
             case ["route", "show" | "watch", _]:
                 await service.upgrade_paths.load_latest(cluster)
             case ["route", "resume" | "abort" as action, _]:
-                await getattr(service.upgrade_paths, action)(cluster)
+                await control_path(service, Control(action), cluster)
             case ["check", _]:
                 await service.upgrades.check(request)
                 await service.upgrades.check(replace(request, rehearse=True))  # any check may be given --rehearse
@@ -54,23 +55,24 @@ class CommandSender:
 
     async def _send_task_command(self, action: str, ref: str, options: dict[str, str]) -> None:
         service = self.service
-        is_cluster = ref in {self.cluster.name, self.cluster.id}
-        if is_cluster and action == "abort" and self.cluster.id in await service.rebuilds.list_running():
-            await service.rebuilds.abort(self.cluster)
-            return
-        if is_cluster and await self._is_upgrade_pending():
-            if action in {"abort", "retry"}:
-                await (service.upgrade_paths.abort if action == "abort" else service.upgrade_paths.resume)(self.cluster)
-            if action in {"abort", "retry", "watch", "show"}:
-                return
-        task = await self._resolve_task(action, ref)
-        if action == "policy":
+        if action in Control:
             gates: dict[str, object] | None = {} if "--no-gates" in options else None
-            await service.set_policy(task.id, PolicyChange(gates=gates, windows=() if gates is None else None))
-        elif action in {"rollback", "finalize"}:
+            change = PolicyChange(gates=gates, windows=() if gates is None else None)
+            await service.control(Control(action), ref, change=change)
+            return
+        if (
+            action in {"watch", "show"}
+            and ref in {self.cluster.name, self.cluster.id}
+            and await self._is_upgrade_pending()
+        ):
+            return
+        task = await self._resolve_task(action, ref)
+        if action in {"rollback", "finalize"}:
             await getattr(service.rollbacks, action)(task)
-        elif action not in {"watch", "show", "report"}:
-            await getattr(service, action)(task.id)
+        elif action == "approve":
+            await service.approve(task.id, force="--force" in options)
+        elif action == "reject":
+            await service.reject(task.id)
 
     async def _resolve_task(self, action: str, ref: str) -> Task:
         if action in {"rollback", "finalize"} and ref == self.cluster.name and self.cluster.kept is not None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from shardlift.background.notifications import iter_task_events
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import Cluster
+from shardlift.model.requests import Control
 from shardlift.polling.monitor import FRESH_S
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
@@ -204,27 +205,29 @@ class SummaryWatcher:
         return is_same_task and is_same_path and bool(has_rollback_data) == (state.cluster.kept is not None)
 
 
+_CONTROLS = {
+    ActionKind.PAUSE: Control.PAUSE,
+    ActionKind.RESUME: Control.RESUME,
+    ActionKind.RETRY: Control.RETRY,
+    ActionKind.RESUME_PATH: Control.RETRY,
+    ActionKind.STOP_REBUILD: Control.ABORT,
+}
+
+
 async def _request_action(service: Service, cluster: Cluster, action: SummaryAction) -> None:
     """Send the request of an action. Actions that only lead to a page or a command have none."""
-    task_requests = {
-        ActionKind.PAUSE: service.pause,
-        ActionKind.RESUME: service.resume,
-        ActionKind.APPROVE: service.approve,
-        ActionKind.REJECT: service.reject,
-        ActionKind.RETRY: service.retry,
-    }
-    if action.kind in task_requests:
-        await task_requests[action.kind](action.task_id)
+    if action.kind in _CONTROLS:
+        await service.control(_CONTROLS[action.kind], action.task_id or cluster.id)
+    elif action.kind is ActionKind.APPROVE:  # a confirmation names the risk, if there is one
+        await service.approve(action.task_id, force=bool(action.confirmation))
+    elif action.kind is ActionKind.REJECT:
+        await service.reject(action.task_id)
     elif action.kind is ActionKind.ROLLBACK:
         await service.rollbacks.rollback(await service.load_task(action.task_id))
     elif action.kind is ActionKind.FINALIZE:
         await service.rollbacks.finalize(await service.load_task(action.task_id))
-    elif action.kind is ActionKind.RESUME_PATH:
-        await service.upgrade_paths.resume(cluster)
     elif action.kind is ActionKind.REBUILD_FOR_PATH:
         await service.upgrade_paths.allow_rebuilds(cluster)
-    elif action.kind is ActionKind.STOP_REBUILD:
-        await service.rebuilds.abort(cluster)
     elif action.kind is ActionKind.START_NODES:
         await service.repairs.start_nodes(
             cluster, [node.name for node in cluster.nodes if action.node in {"", node.name}]

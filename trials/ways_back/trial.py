@@ -21,7 +21,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import Control, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator import snapshots
 from shardlift.simulator.builder import make_sim_image
@@ -30,6 +30,7 @@ from shardlift.store.codec import decode_plan
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.data import Summary
 from trials.invariants import Invariants
+from trials.path_controls import control_path
 from trials.process import SimulatedProcess
 from trials.scenario import ScenarioIndex, ScenarioNode, TrialScenario
 from trials.trial import Trial
@@ -151,7 +152,7 @@ class WayBackTrial(Trial):
                 return
             elif path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED:
                 self.invariants.log_event(f"a person aborts the blocked path: {path.waiting_for}")
-                await service.upgrade_paths.abort(self.cluster)
+                await control_path(service, Control.ABORT, self.cluster)
             await self._sleep(_POLL_INTERVAL_S)
 
     async def _find_latest_task(self, service: Service) -> Task | None:
@@ -181,10 +182,13 @@ class WayBackTrial(Trial):
         if self.invariants.violations:
             return
         if action == "approve":
-            self.invariants.snapshots.is_waived |= "accepts the older snapshot" in summary.detail
             self.invariants.snapshots.record_decision()
             self.invariants.canary.permit_shards()
-        await self._send(service, action, task)
+        if action == "approve" and "An approval must be forced" in summary.detail:
+            self.invariants.snapshots.is_waived = True
+            await self._send(service, action, task, force=True)
+        else:
+            await self._send(service, action, task)
 
     async def _handle_failed_task(self, service: Service, task: Task) -> None:
         self.invariants.log_event(f"FAILED: {task.fail_message}")
@@ -193,10 +197,10 @@ class WayBackTrial(Trial):
         await self._repair_cluster(service)
         await self._send(service, self.rng.choice(("retry", "abort")), task)
 
-    async def _send(self, service: Service, action: str, task: Task) -> None:
-        self.invariants.log_event(f"a person requests: {action}")
+    async def _send(self, service: Service, action: str, task: Task, **options: bool) -> None:
+        self.invariants.log_event(f"a person requests: {action} {' '.join(options)}".rstrip())
         try:
-            await getattr(service, action)(task.id)
+            await getattr(service, action)(task.id, **options)
         except ShardliftError as error:
             self.invariants.log_event(f"refused: {error.message}")
 
@@ -234,6 +238,7 @@ class WayBackTrial(Trial):
         if names := list(self.world.snapshots):
             name = self.rng.choice(names[-2:])
             self.invariants.log_event(f"another client deletes {name}")
+            self.invariants.repository.record_deletion(name)
             snapshots.delete_snapshot(self.world, name)
 
     async def _change_indices(self, _service: Service) -> None:

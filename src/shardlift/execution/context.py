@@ -65,7 +65,7 @@ class StepFailedError(ShardliftError):
 class NewExecutorNeededError(Exception):
     """Raised when the task must continue with a new executor.
 
-    This happens when a node's address or the credentials have changed.
+    This happens when a node's address, the credentials or the gates have changed.
     """
 
 

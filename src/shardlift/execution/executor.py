@@ -27,7 +27,7 @@ from shardlift.execution.context import (
     SuspendedError,
     build_failure_report,
 )
-from shardlift.execution.gates import NextNodeGate
+from shardlift.execution.gates import NextNodeGate, require_start_allowed
 from shardlift.execution.last_step import is_last_step
 from shardlift.execution.nodes.absent_nodes import OutdatedChecksError
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
@@ -45,6 +45,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.model.wait import HOST_UNREACHABLE
 from shardlift.store.database import StoreError
+from shardlift.store.journal import TaskControlState
 
 _log = structlog.get_logger(__name__)
 _LOGINS_FAIL = "the nodes reject Shardlift's credentials, so they have no master or the credentials are invalid"
@@ -103,6 +104,7 @@ class Executor:
         self._procedure = create_procedure(self._run)
         self._finisher = TaskFinisher(self._procedure)
         self._resuming = True
+        self._gate: NextNodeGate | None = None  # the check that the next batch has passed
         self._active_nodes: list[str] = []
 
     async def run(self) -> TaskStatus:
@@ -206,13 +208,22 @@ class Executor:
         if not self._run.resume_state.is_batch_unstarted(batch) or not self._procedure.waits_for_gates:
             return
         node = batch[0]
+        self._gate = NextNodeGate(self._context, self._task, self._run.access_wait)
         try:
-            await NextNodeGate(self._context, self._task, self._run.access_wait).wait_until_allowed(node.name)
+            await self._gate.wait_until_allowed(node.name)
         except StepFailedError as error:
             if await self._should_retry_later(error):
                 raise
             # Fail the node's first sub-step, so that a retry starts there and checks the gates again.
             await self._fail_unstarted_step(node.name, SubStep.DATA_MIGRATION, error)
+
+    def _admit_batch(self, control: TaskControlState) -> None:
+        """Check the controls again as the batch starts, because a snapshot or download may have followed the gates."""
+        if self._gate is not None:
+            require_start_allowed(self._task.id, control, self._context.clock.now())
+            if control.policy.gates not in {None, self._gate.gates}:
+                raise NewExecutorNeededError
+            self._gate = None
 
     async def _prepare_cluster_and_hosts(self) -> None:
         if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
@@ -342,8 +353,9 @@ class Executor:
         task_id = self._task.id
         ctx = self._procedure.create_context(plan, step)
         await self._run.upgrade_periods.record_step_start(plan, step)
+        check = None if self._gate is None else self._admit_batch
         await context.journal.start_step(
-            task_id, plan.name, step, context.clock.now(), inherited_progress=ctx.inherited_progress
+            task_id, plan.name, step, context.clock.now(), inherited_progress=ctx.inherited_progress, check=check
         )
         row = self._run.rows[plan.name, step]
         begin = self._procedure.get_start_time(row)

@@ -6,7 +6,6 @@ from datetime import datetime
 
 from shardlift.execution.fresh_snapshots import FreshSnapshots, WaitReporter, describe_snapshot_stage
 from shardlift.execution.running_snapshots import SnapshotFailedError
-from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Health, Task
 from shardlift.model.host_report import RehearsalResult
@@ -17,6 +16,11 @@ from shardlift.store.journal import Journal
 
 _START_SNAPSHOTS_MAX = 2  # a third would not fit into the maintenance window either
 _ACCEPTED = Stage(SNAPSHOT_STAGE, "the approval has accepted the older one", RehearsalResult.INCONCLUSIVE)
+
+
+def is_snapshot_waived(task: Task) -> bool:
+    """Return whether the task takes no further snapshot, because its plan has none or an approval went without."""
+    return task.plan.snapshot is None or _ACCEPTED in task.snapshot_stages
 
 
 class TaskSnapshots:
@@ -34,7 +38,7 @@ class TaskSnapshots:
         self._lock = asyncio.Lock()  # the nodes of a batch stop in parallel
         self._is_left_for_later = False
         self.requested = fresh.requested
-        self.is_needed = task.plan.snapshot is not None and _ACCEPTED not in task.snapshot_stages
+        self.is_needed = not is_snapshot_waived(task)
 
     async def list_requests(self) -> list[SnapshotRequest]:
         return await self._fresh.list_requests() if self._task.plan.snapshot else []
@@ -124,11 +128,8 @@ class TaskSnapshots:
 
     async def verify_repository(self) -> str:
         """Return why the task's repository fails verification now, or an empty string."""
-        if not (complete := await self.list_complete()):
-            return ""
-        repository = complete[-1].repository
-        failure = await self.requested.verify_repository(repository)
-        return failure and f"repository {quote_name(repository)} fails verification on the new version: {failure}"
+        complete = await self.list_complete()
+        return await self.requested.verify_repository(complete[-1].repository) if complete else ""
 
     async def _record_stage(self, request: SnapshotRequest) -> None:
         await self.journal.add_snapshot_stage(self._task.id, describe_snapshot_stage(request))

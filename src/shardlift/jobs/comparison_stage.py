@@ -38,7 +38,7 @@ async def run_comparison_stage(ctx: JobContext, job: Job) -> None:
 
     async def update_progress() -> None:
         nonlocal reported
-        await ctx.raise_if_aborted(job)
+        await ctx.reload(job)
         cluster_id = job.cluster_id
         if (
             await ctx.admission.store.list_running_tasks(cluster_id)

@@ -61,11 +61,12 @@ class JobContext:
         stages = [stage.as_dict() for stage in dict.fromkeys(self.stages)]
         return replace(wait, evidence={**wait.evidence, STAGES: stages}) if stages else wait
 
-    async def raise_if_aborted(self, job: Job) -> None:
-        """Raise AbortedError if the job was aborted after the runner loaded it."""
+    async def reload(self, job: Job) -> Job:
+        """Return the job's current record. Raises AbortedError if it was aborted after the runner loaded it."""
         current = await self.jobs.get(job.id)
         if current is None or current.aborting:
             raise AbortedError("an operator aborted the job")
+        return current
 
 
 def format_error_with_remedy(error: ShardliftError) -> str:

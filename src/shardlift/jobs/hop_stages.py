@@ -16,6 +16,7 @@ from shardlift.jobs.context import (
     JobContext,
     format_error_with_remedy,
 )
+from shardlift.jobs.holds import raise_if_paused
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, Finding, Image, Severity, TaskStatus, Wait, WaitKind
 from shardlift.model.finding import FindingTag
@@ -66,6 +67,12 @@ async def wait_for_previous_hop(ctx: JobContext, job: Job) -> Wait | None:
     )
 
 
+async def wait_for_resume(ctx: JobContext, job: Job) -> None:
+    """Stop a paused path before its next hop. One that is rebuilding stops before its next index instead."""
+    if not job.rebuilds and ctx.find_next_image(job) is not None:
+        await raise_if_paused(ctx, job)
+
+
 async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
     """Admit the task for the next hop, with all options of the original request.
 
@@ -83,13 +90,14 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
 
     async def update_progress() -> None:
         nonlocal reported
-        await ctx.raise_if_aborted(job)
+        await ctx.reload(job)
         progress = ctx.admission.activities.get_progress(job.cluster_id)
         if progress.activities and (waits := describe_preparation_wait(progress)) != reported:
             await ctx.journal.record_job_wait(job.id, waits)
             reported = waits
 
-    job = await ctx.jobs.get(job.id) or job  # with the results of a rebuild that has just finished
+    await raise_if_paused(ctx, job)
+    job = await ctx.reload(job)  # with the results of a rebuild that has just finished
     intent = build_upgrade_intent(ctx.cluster, job.request)
     save_task = partial(ctx.journal.start_hop, job)
     try:

@@ -11,10 +11,11 @@ from shardlift.model.reindexing import Rebuild, RebuildResult
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.task import TaskStatus
 from shardlift.model.upgrade_path import Hop, UpgradePath, UpgradePathStatus
-from shardlift.model.wait import Wait, WaitKind
+from shardlift.model.wait import Wait, WaitKind, make_pause_wait
 
 UNCONFIRMED_INDICES = "unconfirmed_indices"
 """The evidence key of a path that waits only because nobody has confirmed the rebuild of these indices."""
+_HOLDS = {WaitKind.PAUSE, WaitKind.WINDOW, WaitKind.GATES}
 
 
 class JobKind(StrEnum):
@@ -70,6 +71,8 @@ class Job:
     `progress`: the current `stage`, and the counters of an `Operation`.
     `act`: the requester, who is named in the audit record if the job fails.
     `worker`: the process that may run the job immediately. Other processes must wait until `waits.until`.
+    `paused`: whether no further hop or index may start. An operator's pause sets it on all jobs of a group.
+    `at_rest`: whether its controls have stopped it, so that no index is in progress.
     """
 
     id: str
@@ -95,6 +98,8 @@ class Job:
     comparison: Comparison | None = None
     worker: str | None = None
     results: tuple[RebuildResult, ...] = ()
+    paused: bool = False
+    at_rest: bool = False
 
     @property
     def task_id(self) -> str | None:
@@ -106,6 +111,28 @@ class Job:
         """Whether its last hop has succeeded. The job itself stays RUNNING until a runner notices that."""
         hop = self.last_hop
         return len(self.task_ids) == len(self.images) and hop is not None and hop.status is TaskStatus.SUCCESS
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has work left. The runner ends a job only some time after its last hop has ended for good."""
+        is_ending = self.aborting or (self.last_hop is not None and self.last_hop.aborting)
+        return self.status is JobStatus.RUNNING and not (is_ending or self.has_finished_all_hops)
+
+    @property
+    def can_be_held(self) -> bool:
+        """Whether a pause would stop a further hop or index."""
+        if self.kind is JobKind.UPGRADE:
+            return len(self.task_ids) < len(self.images)
+        return self.waits is not None or self.at_rest or len(self.rebuilds) - len(self.results) > 1
+
+    @property
+    def current_wait(self) -> Wait | None:
+        """What the job itself waits for. The runner notices a pause or its end only at its next attempt."""
+        recorded = self.waits if self.waits is not None and self.waits.kind is WaitKind.PAUSE else None
+        if self.paused and (self.at_rest or not self.rebuilds):
+            return recorded or make_pause_wait(self.cluster_id)
+        is_rechecked = self.waits is not None and self.waits.kind in _HOLDS and self.waits.until is None
+        return None if is_rechecked else self.waits
 
     def describe_hop(self, number: int) -> str:
         """Return the name of a hop in messages. A single hop is just the upgrade."""
@@ -131,6 +158,7 @@ class Job:
             snapshot=self.request.snapshot is not False,
             group_id=self.group_id,
             group_size=self.group_size,
+            paused=self.paused and status is UpgradePathStatus.RUNNING,
         )
 
     def _needs_confirmation(self) -> bool:
@@ -142,7 +170,7 @@ class Job:
     def _get_displayed_wait(self) -> Wait | None:
         hop = self.last_hop
         if hop is None or hop.status is TaskStatus.SUCCESS:
-            return self.waits
+            return None if self.has_finished_all_hops else self.current_wait
         if hop.status is TaskStatus.RUNNING or hop.aborting:
             return None
         reason = (

@@ -124,6 +124,16 @@ class UpgradeKind(StrEnum):
     PATH = auto()
 
 
+class Control(StrEnum):
+    """A request to the work that an operator has started on a cluster."""
+
+    PAUSE = auto()
+    RESUME = auto()
+    POLICY = auto()
+    RETRY = auto()
+    ABORT = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
     """An update to a task's policy. Fields that are None are left unchanged.

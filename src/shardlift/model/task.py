@@ -267,7 +267,9 @@ class Task:
         running = (row for row in self.steps if row.status is StepStatus.RUNNING)
         wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
         # The runner only notices a decision or a new policy at its next poll.
-        is_decided = self.approved or self.approval_pending or self.rejected
+        if wait and wait.kind is WaitKind.APPROVAL and self.approval_pending and not self.rejected:
+            return Wait(WaitKind.SNAPSHOT, "a new snapshot, before the approval takes effect", wait.evidence)
+        is_decided = self.approved or self.rejected
         is_over = {WaitKind.APPROVAL: is_decided, WaitKind.GATES: self.policy.gates is None}
         return None if wait and is_over.get(wait.kind) else wait
 
@@ -330,8 +332,24 @@ class Task:
 
     @property
     def rejection_id(self) -> str:
-        """The ID of the task that would revert the canary. It is deterministic, and known before that task exists."""
-        return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))
+        return make_rejection_id(self.id)
+
+    @property
+    def canary_wait(self) -> Wait | None:
+        """The canary's wait for its approval, or for the snapshot that the approval needs. The task may be paused."""
+        return next((wait for row in self.steps if (wait := row.waits) and wait.is_for_canary), None)
+
+    @property
+    def can_be_held(self) -> bool:
+        """Whether a pause would stop anything: a further node, a canary's wait, or manual work that has not begun."""
+        if self.status is not TaskStatus.RUNNING or self.aborting or self.rejected or self.plan.undoes:
+            return False
+        if self.plan.canary is not None and not (self.approved or self.approval_pending):
+            return True
+        last = [self.get_node_steps(node.name) for node in self.plan.batches[-1]]
+        if self.mode is Mode.ROLLING and self.policy.by_hand:
+            return all(rows[SubStep.NODE_SHUTDOWN].status is not StepStatus.SUCCESS for rows in last)
+        return all(row.status is StepStatus.WAITING for rows in last for row in rows)
 
     @cached_property
     def successful_steps(self) -> tuple[StepRow, ...]:
@@ -382,6 +400,11 @@ class Task:
             node: (countOf(map(_STATUS, rows), StepStatus.SUCCESS) == len(rows), any(map(_BEGIN, rows)))
             for node, rows in self._steps_by_node.items()
         }
+
+
+def make_rejection_id(upgrade_id: str) -> str:
+    """Return the ID of the task that would revert the upgrade's canary, which is known before that task exists."""
+    return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{upgrade_id}"))
 
 
 def get_failure_cause(desc: str, evidence: Mapping[str, object]) -> str:

@@ -54,6 +54,7 @@ class UpgradePath:
     `waits`: why the next hop has not started, or why the current one failed. None while a task is running.
     `reindex`: indices may be rebuilt between hops.
     `snapshot`: a snapshot is taken before the first hop.
+    `paused`: no further hop or index starts until an operator resumes it.
     """
 
     id: str
@@ -70,6 +71,7 @@ class UpgradePath:
     snapshot: bool = False
     group_id: str | None = None
     group_size: int = 1
+    paused: bool = False
 
     @property
     def look_at(self) -> datetime | None:

@@ -60,7 +60,9 @@ SNAPSHOT_SUBJECT = "snapshot_subject"
 SNAPSHOT_EXPIRES_AT = "snapshot_expires_at"
 """The evidence key of an approval wait for the ISO time from which an approval takes a new snapshot first."""
 SNAPSHOT_OBSTACLE = "snapshot_obstacle"
-"""The evidence key of an approval wait for why no new snapshot is possible. An approval then accepts the older one."""
+"""The evidence key of an approval wait for why no new snapshot is possible. An approval must then be forced."""
+SNAPSHOT_FAILURE = "snapshot_failure"
+"""The evidence key of an approval wait for why the snapshot for an earlier approval has failed."""
 REPOSITORY_FAILURE = "repository_failure"
 """The evidence key of an approval wait for why the repository has failed verification with the canary."""
 HOST_UNREACHABLE = "host_unreachable"
@@ -135,6 +137,7 @@ class Wait:
     """A condition that a task or upgrade path is waiting for. `reason` completes "Waiting for ...".
 
     `evidence` is JSON-serializable, and includes the arguments for the actions: `task_id`, or `cluster` and `image`.
+    For work without a task, `task_id` names the cluster.
     `until` is when the wait expires or Shardlift retries, or None if unknown.
     """
 
@@ -171,6 +174,11 @@ class Wait:
         return is_possible and now >= datetime.fromisoformat(str(expiry))
 
     @property
+    def has_approval_risk(self) -> bool:
+        """Whether the task has last found that an approval must be forced."""
+        return SNAPSHOT_OBSTACLE in self.evidence or REPOSITORY_FAILURE in self.evidence
+
+    @property
     def canary_problem(self) -> CanaryProblem | None:
         return next((problem for problem in CanaryProblem if problem == self.evidence.get(CANARY_PROBLEM)), None)
 
@@ -191,6 +199,6 @@ class Wait:
         return cls(kind, str(reason), evidence) if reason else None
 
 
-def make_pause_wait(task_id: str) -> Wait:
-    """Return the wait reason for a task paused by an operator."""
-    return Wait(WaitKind.PAUSE, "an operator to resume it", {"task_id": task_id})
+def make_pause_wait(ref: str) -> Wait:
+    """Return the wait reason for work that an operator has paused. `ref` is its task, or else its cluster."""
+    return Wait(WaitKind.PAUSE, "an operator to resume it", {"task_id": ref})

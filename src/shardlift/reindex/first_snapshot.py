@@ -32,7 +32,7 @@ async def take_rebuild_snapshot(
             nonlocal reported, polled_s
             polled_s = clock.elapsed_s()
             ctx.journal.lease.check()
-            await ctx.raise_if_aborted(job)
+            await ctx.reload(job)
             if wait != reported:
                 await report(wait)
                 reported = wait

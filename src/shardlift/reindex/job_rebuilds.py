@@ -11,6 +11,7 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.execution.claims import ClusterClaim, is_claim_forbidden
 from shardlift.execution.supervision import run_supervised
 from shardlift.jobs.context import JobContext
+from shardlift.jobs.holds import require_rebuild_allowed
 from shardlift.messages.formatting import format_names
 from shardlift.model import Rebuild
 from shardlift.model.job import Job
@@ -34,12 +35,13 @@ async def run_rebuilds(
     """Rebuild the indices one at a time, continuing after a failure and raising the error at the end.
 
     After an error, the caller must call `cancel_rebuilds`, unless the job resumes, as it does after a StoreError.
+    Raises JobHeldError if its controls keep the next index from starting.
     """
     progress: dict[str, object] = {}
     reported: dict[str, object] = {}
 
     async def update_progress() -> None:
-        await ctx.raise_if_aborted(job)
+        await ctx.reload(job)
         if (current := dict(progress)) != reported:
             await report(current)
             reported.update(current)
@@ -65,6 +67,8 @@ async def _rebuild_all(
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         index_rebuilder = _create_rebuilder(ctx, engine, record_counts)
         for number, rebuild in enumerate(rebuilds, 1):
+            if rebuild.index not in results:
+                await require_rebuild_allowed(ctx, job)
             stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
             progress.update(stage=stage, done_documents=None, total_documents=None)
             try:

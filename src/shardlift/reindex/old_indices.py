@@ -25,6 +25,7 @@ from shardlift.jobs.context import (
     JobContext,
     format_error_with_remedy,
 )
+from shardlift.jobs.holds import require_rebuild_allowed
 from shardlift.messages.formatting import format_names
 from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
@@ -38,7 +39,6 @@ from shardlift.model import (
     ReindexPlan,
     Wait,
     WaitKind,
-    get_next_window_start,
 )
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
@@ -175,9 +175,13 @@ async def rebuild_indices(ctx: JobContext, job: Job) -> None:
     async def report_snapshot(wait: Wait) -> None:
         await ctx.journal.record_job_progress(job.id, {"stage": f"waiting for {wait.reason}"})
 
-    if job.waits is not None:  # it is stored with a wait for its snapshot, which no index change precedes
-        target = ctx.admission.backend.get_target_image(ctx.cluster, job.request.image).reference
-        await take_rebuild_snapshot(ctx, job, target, job.rebuilds, report_snapshot)
+    if job.waits is not None or job.at_rest:  # no index is in progress before its snapshot, or after a hold
+        await require_rebuild_allowed(ctx, job)
+        if job.request.snapshot is not False:
+            target = ctx.admission.backend.get_target_image(ctx.cluster, job.request.image).reference
+            done = {result.index for result in job.results}
+            remaining = [rebuild for rebuild in job.rebuilds if rebuild.index not in done]
+            await take_rebuild_snapshot(ctx, job, target, remaining, report_snapshot)
         await ctx.journal.record_job_wait(job.id, None)
     await run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
 
@@ -200,7 +204,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     rebuilds = plan.rebuilds
     if not rebuilds:
         return await _explain_refusal(ctx, job, image, plan)
-    if not job.rebuilds and (wait := _check_window(ctx, job) or await _take_snapshot(ctx, job, image, rebuilds)):
+    if not job.rebuilds and (wait := await _start_round(ctx, job, image, rebuilds)):
         return wait
     if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
         raise AbortedError("an operator aborted the job")
@@ -223,18 +227,9 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     return wait or await _explain_refusal(ctx, job, image, plan)
 
 
-def _check_window(ctx: JobContext, job: Job) -> Wait | None:
-    """Wait for the maintenance window before the first rebuild. Later ones follow a hop that has had its window."""
-    now = ctx.get_time_from_now(0)
-    opens = get_next_window_start(job.request.policy.windows, now)
-    if job.task_ids or opens <= now:
-        return None
-    reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC"
-    return Wait(WaitKind.OTHER, reason, {"window_opens": opens.isoformat()}, until=opens)
-
-
-async def _take_snapshot(ctx: JobContext, job: Job, image: Image, rebuilds: Sequence[Rebuild]) -> Wait | None:
-    """Take the snapshot for a new round. If that takes long, the round is planned again."""
+async def _start_round(ctx: JobContext, job: Job, image: Image, rebuilds: Sequence[Rebuild]) -> Wait | None:
+    """Take the snapshot for a new round, if the controls allow one. If that takes long, the round is planned again."""
+    await require_rebuild_allowed(ctx, job)
     if job.request.snapshot is False:
         return None
 

@@ -16,7 +16,8 @@ from shardlift.errors import FencedError, ShardliftError
 from shardlift.execution.context import AbortedError
 from shardlift.jobs.comparison_stage import clean_up_comparison, run_comparison_stage
 from shardlift.jobs.context import RETRY_DELAY_S, JobContext
-from shardlift.jobs.hop_stages import start_next_hop, wait_for_previous_hop, wait_for_previous_job
+from shardlift.jobs.holds import JobHeldError
+from shardlift.jobs.hop_stages import start_next_hop, wait_for_previous_hop, wait_for_previous_job, wait_for_resume
 from shardlift.model import Wait, WaitKind
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.reindex.first_snapshot import cancel_rebuild_snapshot
@@ -31,6 +32,7 @@ STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None
     JobKind.UPGRADE: (
         wait_for_previous_job,
         wait_for_previous_hop,
+        wait_for_resume,
         rebuild_incompatible_indices,
         start_next_hop,
     ),
@@ -75,6 +77,8 @@ class JobProcessor:
                     return await _record_wait(ctx, job, wait)
         except AbortedError:
             return await self._abandon_job(ctx, job)
+        except JobHeldError as held:
+            return await _hold_job(ctx, held)
         except FencedError, StoreError:
             raise
         except Exception as failure:  # noqa: BLE001  (the job must report any error, and not retry immediately)
@@ -123,6 +127,17 @@ class JobProcessor:
 async def _end_job(ctx: JobContext, job: Job, status: JobStatus) -> None:
     await ctx.journal.end_job(job.id, status)
     _log.info("job ended", job=job.id, kind=str(job.kind), cluster=ctx.cluster.name, status=str(status))
+
+
+async def _hold_job(ctx: JobContext, held: JobHeldError) -> None:
+    """Leave no index blocked during a wait that can take days. A path plans its remaining rebuilds again afterward."""
+    if not held.job.at_rest:
+        await cancel_rebuilds(ctx, held.job)
+    if held.job.kind is JobKind.UPGRADE and held.job.rebuilds:
+        await ctx.journal.record_job_rebuilds(held.job.id, ())
+    if held.job.kind is JobKind.REINDEX:
+        await ctx.journal.record_job_progress(held.job.id, {"stage": f"waiting for {held.wait.reason}"})
+    await ctx.journal.hold_job(held.job, ctx.add_stages(held.wait))
 
 
 async def _record_wait(ctx: JobContext, job: Job, wait: Wait) -> None:

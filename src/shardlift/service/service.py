@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Any
 
-from shardlift.access.audit import ACCEPTED, format_actor, set_audit_action
+from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
@@ -24,8 +26,10 @@ from shardlift.model import (
     TaskKind,
     TrafficHook,
 )
+from shardlift.model.audit import FORCED
 from shardlift.model.job import JobKind
 from shardlift.model.requests import (
+    Control,
     CreateClusterRequest,
     Credentials,
     Move,
@@ -41,6 +45,10 @@ from shardlift.operations import Operation, Progress
 from shardlift.service.clusters.adoption import AdoptionResult
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.subsystems import Subsystems
+from shardlift.service.tasks.approval import RiskyApprovalError
+from shardlift.service.tasks.control import ControlResult
+from shardlift.service.tasks.control_targets import load_referenced_task
+from shardlift.service.tasks.refusals import name_aborter
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_host_access
 from shardlift.store.cluster_status import require_idle
 from shardlift.store.leases import retry_on_late_renewal
@@ -309,7 +317,7 @@ class Service(Subsystems):
         self, cluster_id: str, *, kind: TaskKind | None = None, start: int = 1, limit: int = 10
     ) -> Page[Task]:
         total, items = await self.store.list_tasks(cluster_id, kind, start, limit)
-        return Page(total, await self._control.add_queue_positions(items))
+        return Page(total, await self._queue.add_queue_positions(items))
 
     @needs_permission(Permission.SEE)
     async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
@@ -317,11 +325,9 @@ class Service(Subsystems):
         return await self._add_queue_position(await self.store.load_task(task_id, project_id))
 
     @needs_permission(Permission.SEE)
-    async def resolve_task(self, ref: str, project_id: str | None = None, *, unfinished: bool = False) -> Task:
+    async def resolve_task(self, ref: str, project_id: str | None = None) -> Task:
         """Look up a task by its ID, or by any other reference that `references.resolve_task_id` accepts."""
-        with suppress(NotFoundError):
-            return await self.load_task(ref, project_id)
-        return await self.load_task(await resolve_task_id(self.store.database, ref, project_id, unfinished=unfinished))
+        return await self._add_queue_position(await load_referenced_task(self.store, ref, project_id))
 
     @needs_permission(Permission.SEE)
     async def choose_task_reference(self, task: Task, name: str, project_id: str | None) -> str:
@@ -342,12 +348,12 @@ class Service(Subsystems):
     async def load_latest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
         """Return the latest task of each cluster, with queue positions. See `Store.load_latest_tasks`."""
         tasks = await self.store.load_latest_tasks(cluster_ids, brief=brief)
-        return dict(zip(tasks, await self._control.add_queue_positions(tuple(tasks.values())), strict=True))
+        return dict(zip(tasks, await self._queue.add_queue_positions(tuple(tasks.values())), strict=True))
 
     @needs_permission(Permission.INTERNAL)
     async def list_recent_tasks(self, since: datetime) -> tuple[Task, ...]:
         """Return the tasks that are running or have ended since the given time, with queue positions."""
-        return await self._control.add_queue_positions(await self.store.list_recent_tasks(since))
+        return await self._queue.add_queue_positions(await self.store.list_recent_tasks(since))
 
     @needs_permission(Permission.READ)
     async def wait_for_task_change(self, task_id: str, after_revision: int, timeout_s: float, token: str = "") -> Task:
@@ -361,50 +367,81 @@ class Service(Subsystems):
         return changed or await self.load_task(task_id)
 
     @needs_permission(Permission.RUN_TASKS)
+    async def control(
+        self, control: Control, ref: str, project_id: str | None = None, change: PolicyChange | None = None
+    ) -> ControlResult:
+        """Pause, resume, retry or abort the work that `ref` selects, or apply `change` to its policy.
+
+        `ref` is a cluster, a task, an upgrade path or a rebuild. See `Controls`.
+        """
+        result = await self._controls.apply(control, ref, project_id, change or PolicyChange())
+        work = result.work
+        return replace(result, work=await self._add_queue_position(work)) if isinstance(work, Task) else result
+
+    # The same for callers that have a task, and want it back.
+
+    @needs_permission(Permission.RUN_TASKS)
     async def pause(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._apply_task_action("pause", self._control.pause, task_id, project_id)
+        return await self._control_task(Control.PAUSE, task_id, project_id)
 
     @needs_permission(Permission.RUN_TASKS)
     async def resume(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._apply_task_action("resume", self._control.resume, task_id, project_id)
+        return await self._control_task(Control.RESUME, task_id, project_id)
 
     @needs_permission(Permission.RUN_TASKS)
-    async def approve(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._apply_task_action("approve", self._control.approve, task_id, project_id)
+    async def retry(self, task_id: str, project_id: str | None = None) -> Task:
+        return await self._control_task(Control.RETRY, task_id, project_id)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def abort(self, task_id: str, project_id: str | None = None) -> Task:
+        return await self._control_task(Control.ABORT, task_id, project_id)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def set_policy(self, task_id: str, change: PolicyChange, project_id: str | None = None) -> Task:
+        return await self._control_task(Control.POLICY, task_id, project_id, change)
+
+    async def _control_task(
+        self, control: Control, task_id: str, project_id: str | None, change: PolicyChange | None = None
+    ) -> Task:
+        await self.control(control, task_id, project_id, change)
+        return await self.load_task(task_id)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def approve(self, task_id: str, project_id: str | None = None, *, force: bool = False) -> Task:
+        """Approve the canary. `force` accepts that no fresh snapshot is possible, or that the repository fails."""
+        approve = partial(self._approvals.approve, force=force)
+        return await self._decide_on_canary("approve", approve, task_id, project_id, FORCED if force else None)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def find_approval_risk(self, task: Task) -> str:
+        """Return why an approval of the task's canary must be forced, or an empty string. Changes nothing."""
+        try:
+            await self._approvals.decide(task, force=False)
+        except RiskyApprovalError as error:
+            return error.risk
+        return ""
 
     @needs_permission(Permission.RUN_TASKS)
     async def reject(self, task_id: str, project_id: str | None = None) -> Task:
         """Reject the canary. The upgrade ends as FAILED, and a new task (`rejection_id`) reverts the node."""
-        return await self._apply_task_action("reject", self._rejections.request_rejection, task_id, project_id)
+        return await self._decide_on_canary("reject", self._rejections.request_rejection, task_id, project_id)
 
-    @needs_permission(Permission.RUN_TASKS)
-    async def retry(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._apply_task_action("retry", self._control.retry, task_id, project_id)
-
-    @needs_permission(Permission.RUN_TASKS)
-    async def abort(self, task_id: str, project_id: str | None = None) -> Task:
-        """Abort a task. The unapproved canary of an upgrade is rejected, or stays excluded from allocation."""
-        return await self._apply_task_action("abort", self._abort_task, task_id, project_id)
-
-    @needs_permission(Permission.RUN_TASKS)
-    async def set_policy(self, task_id: str, change: PolicyChange, project_id: str | None = None) -> Task:
-        return await self._apply_task_action(
-            "policy", lambda task: self._control.set_policy(task, change), task_id, project_id
-        )
-
-    async def _apply_task_action(
-        self, action: str, change: Callable[[Task], Awaitable[None]], task_id: str, project_id: str | None
+    async def _decide_on_canary(
+        self,
+        action: str,
+        decide: Callable[[Task], Awaitable[None]],
+        task_id: str,
+        project_id: str | None,
+        subject: str | None = None,
     ) -> Task:
-        """Apply an audited change to a task, and return the updated task."""
         task = await self.load_task(task_id, project_id)
-        set_audit_action(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        set_audit_action(
+            action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id, subject=subject
+        )
         try:
-            await change(task)
+            await decide(task)
         except RefusedError as error:
-            rows = (await self.audit.list(task.project_id, task_id=task.id)).items if task.aborting else ()
-            if by := next((row for row in reversed(rows) if row.action == "abort" and row.outcome == ACCEPTED), None):
-                raise RefusedError(f"{error.message}; {format_actor(by)} aborted it", remedy=error.remedy) from error
-            raise
+            raise await name_aborter(self.audit, task, error) from None
         return await self.load_task(task_id)
 
 

@@ -14,7 +14,6 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
 from shardlift.model import (
     Task,
-    TaskStatus,
 )
 from shardlift.operations import Operations
 from shardlift.polling.membership import MembershipCache
@@ -23,8 +22,8 @@ from shardlift.polling.runner_detection import RunnerDetector
 from shardlift.polling.task_changes import TaskChangeFeed
 from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.clusters.node_versions import NodeVersionTracker
-from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.rebuilds import Rebuilds
+from shardlift.service.tasks.task_queue import TaskQueue
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
@@ -49,7 +48,9 @@ lazy from shardlift.service.clusters.hooks import HookService
 lazy from shardlift.service.clusters.repairs import Repairs
 lazy from shardlift.service.clusters.spare_hosts import SpareHosts
 lazy from shardlift.service.home.images import ImageFiles
+lazy from shardlift.service.tasks.approval import Approvals
 lazy from shardlift.service.tasks.comparisons import Comparisons
+lazy from shardlift.service.tasks.control import Controls
 lazy from shardlift.service.tasks.groups import Groups
 lazy from shardlift.service.tasks.node_maintenance import NodeMaintenance
 lazy from shardlift.service.tasks.rejection import RejectionService
@@ -94,14 +95,7 @@ class Subsystems:
             sites=self.sites,
         )
         self._create_claim = partial(ClusterClaim, self.store, backend, settings, clock)
-        self._control = TaskControl(
-            self.store,
-            clock,
-            settings.project_clusters_max,
-            backend,
-            self._create_claim,
-            get_snapshots=lambda: self.snapshots,
-        )
+        self._queue = TaskQueue(self.store, clock, settings.project_clusters_max)
         self.task_changes = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
         self.sessions = SessionService(SessionStore(database), clock, settings)
         self.monitor = Monitor(backend, clock)
@@ -113,8 +107,8 @@ class Subsystems:
         self._jobs = JobStore(database)
         self.host_commands = HostCommandStore(database, self._encryption)
         self.program_outputs = ProgramOutputStore(database, self._encryption)
-        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task)
-        self.rebuilds = Rebuilds(database, self._jobs, clock)
+        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock)
+        self.rebuilds = Rebuilds(database, self._jobs)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:
@@ -123,13 +117,8 @@ class Subsystems:
             if isinstance(member, cached_property):
                 getattr(self, name)
 
-    async def _abort_task(self, task: Task) -> None:
-        await self._control.abort(task)
-        if task.status is TaskStatus.FAILED and not task.aborting:
-            await self._rejections.reject_after_abort(task)
-
     async def _add_queue_position(self, task: Task) -> Task:
-        return (await self._control.add_queue_positions((task,)))[0]
+        return (await self._queue.add_queue_positions((task,)))[0]
 
     @cached_property
     def image_files(self) -> ImageFiles:
@@ -204,6 +193,15 @@ class Subsystems:
             self.admission,
             self.host_commands,
         )
+
+    @cached_property
+    def _approvals(self) -> Approvals:
+        return Approvals(self.store, self.clock, lambda: self.snapshots)
+
+    @cached_property
+    def _controls(self) -> Controls:
+        reject = self._rejections.reject_after_abort
+        return Controls(self.store, self.clock, self.backend, self._create_claim, self.audit, self._approvals, reject)
 
     @cached_property
     def _rejections(self) -> RejectionService:

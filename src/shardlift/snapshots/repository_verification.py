@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.downtime.repositories import fetch_writable_locations
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster, ObservedSnapshot
 from shardlift.model.snapshot import VerificationResult
 from shardlift.model.verification import Verifications
@@ -58,7 +59,8 @@ class RepositoryVerifier:
         """
         with suppress(EngineError, TimeoutError):
             async with active_timeout(_TIMEOUT_S):
-                return await self._find_failure(repository)
+                if failure := await self._find_failure(repository):
+                    return f"repository {quote_name(repository)} fails verification on the new version: {failure}"
         return ""
 
     async def _find_failure(self, repository: str) -> str:

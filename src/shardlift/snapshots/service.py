@@ -36,6 +36,7 @@ from shardlift.model import (
     Snapshot,
     SnapshotSettings,
     SnapshotState,
+    Task,
 )
 from shardlift.model.backups import REPOSITORY, Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
@@ -46,6 +47,7 @@ from shardlift.model.values import parse_comma_list
 from shardlift.planning.advice.rotation import advise_unrotated, describe_unrotated
 from shardlift.planning.repositories import advise_repository_repair, advise_repository_rotation
 from shardlift.planning.snapshot_space import MORE_SPACE
+from shardlift.snapshots.approval_check import ApprovalCheck, check_approval
 from shardlift.snapshots.background_watch import BackgroundWatches
 from shardlift.snapshots.canary_request import CanarySnapshotRequester
 from shardlift.snapshots.disk_watch import SnapshotDiskWatch
@@ -62,6 +64,7 @@ from shardlift.snapshots.repository import (
     require_working_repository,
     resolve_repository,
 )
+from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.snapshots.retention import list_expired_snapshots
 from shardlift.snapshots.starter import SnapshotOrder, SnapshotStarter
 from shardlift.snapshots.taker import SnapshotChecker, SnapshotTaker
@@ -159,21 +162,34 @@ class SnapshotService:
             raise NotFoundError(f"the snapshot {name} does not fit: {reason}", remedy=MORE_SPACE)
 
     @needs_permission(Permission.RUN_TASKS)
-    async def has_fresh_snapshot(self, cluster: Cluster) -> bool:
-        """Return whether Shardlift has a fresh snapshot for the cluster's oldest version. Unknown counts as no."""
-        with suppress(EngineError):
+    async def check_approval(self, cluster: Cluster, task: Task) -> ApprovalCheck:
+        """Check the snapshots for a waiting or held canary. If the cluster does not respond, its task checks later."""
+        is_held = task.canary_wait is None
+        try:
             async with self._backend.open_engine(cluster) as engine:
-                history = await self._lister.fetch_version_history(cluster, engine)
-                oldest = list_current_versions(history.periods, history.nodes)[0]
-                notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
-                listed = history.mark_snapshots((await self._lister.list_snapshots(cluster, engine)).snapshots)
-                check = FreshnessCheck(engine, self._clock)
-                for found in (entry.observed for entry in listed):
-                    if found.name in notes and found.started_at and found.can_restore_into(oldest):
-                        skipped = await self._starter.list_skipped_objects(cluster, found.uuid)
-                        request = SnapshotRequest(None, "", found.started_at, found.name, "", skipped=skipped)
-                        if await check.find_fresh([replace(request, repository=found.repository, uuid=found.uuid)]):
-                            return True
+                verifier = RepositoryVerifier(self._snapshot_store, self._clock, cluster, engine)
+                has_other = is_held and await self._has_fresh_snapshot(cluster, engine)
+                checker = SnapshotChecker(self._store, cluster, engine)
+                return await check_approval(checker, verifier, task, has_other_snapshot=has_other)
+        except EngineError as error:
+            if not is_held:
+                return ApprovalCheck(takes_snapshot=True)
+            risk = f"Shardlift cannot tell whether it has a fresh snapshot: {error.message}"
+            return ApprovalCheck(risk=risk, remedy="approve again when the cluster responds")
+
+    async def _has_fresh_snapshot(self, cluster: Cluster, engine: Engine) -> bool:
+        """Return whether Shardlift has a fresh snapshot for the cluster's oldest version."""
+        history = await self._lister.fetch_version_history(cluster, engine)
+        oldest = list_current_versions(history.periods, history.nodes)[0]
+        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
+        listed = history.mark_snapshots((await self._lister.list_snapshots(cluster, engine)).snapshots)
+        check = FreshnessCheck(engine, self._clock)
+        for found in (entry.observed for entry in listed):
+            if found.name in notes and found.started_at and found.can_restore_into(oldest):
+                skipped = await self._starter.list_skipped_objects(cluster, found.uuid)
+                request = SnapshotRequest(None, "", found.started_at, found.name, "", skipped=skipped)
+                if await check.find_fresh([replace(request, repository=found.repository, uuid=found.uuid)]):
+                    return True
         return False
 
     @needs_permission(Permission.SEE)  # like the plan of a rebuild

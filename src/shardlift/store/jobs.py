@@ -1,7 +1,7 @@
 """Storage of jobs. A hop and its task are written in one transaction, so a crash cannot start a hop twice."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
 
@@ -10,7 +10,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
-from shardlift.model import Rebuild, Task, TaskStatus, Wait
+from shardlift.model import Rebuild, Task, TaskStatus, Wait, WaitKind
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
 from shardlift.model.reindexing import RebuildResult
@@ -103,22 +103,21 @@ class JobStore:
         query = _JOBS.where(*where).order_by(job.c.sequence.desc()).limit(limit)
         return tuple(map(_decode_job, await fetch_rows(self._database, query)))
 
-    async def resume(self, job_id: str, request: UpgradeRequest | None = None) -> None:
-        """Make a waiting job retry immediately. A `request` replaces the stored one, to allow rebuilds."""
-        values: dict[str, object] = {"look_at": None}
-        if request is not None:
-            values |= {"request": encode_request(request), "reindex": request.reindex}
-        await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
+    async def recheck(self, job_id: str) -> None:
+        """Make a waiting job retry immediately."""
+        await write_rows(self._database, update(job).where(job.c.id == job_id).values(look_at=None))
+
+    async def change_request(self, job_id: str, change: Callable[[UpgradeRequest], UpgradeRequest]) -> None:
+        """Apply `change` to the job's request atomically, and make the job retry immediately."""
+        async with self._database.write() as connection:
+            request = change((await _lock_job(connection, job_id)).request)
+            values = {"request": encode_request(request), "reindex": request.reindex, "look_at": None}
+            await connection.execute(update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:
         """Abort a job and the later ones in its group. Each ends immediately, unless the runner has to clean up."""
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
-
-    async def cancel_after_task(self, task_id: str, at: datetime) -> None:
-        """Abort the jobs that follow the job of this task in its group."""
-        async with self._database.write() as connection:
-            await _abort_later_jobs(connection, job.c.task_id == task_id, at)
 
     async def end_finished_upgrade(self, cluster_id: str, at: datetime) -> None:
         """End the cluster's upgrade path if its last hop has succeeded, and no runner has noticed that yet."""
@@ -137,6 +136,25 @@ class JobJournal(Journal):
         The job can run again at `wait.until`, or immediately if no time is set.
         """
         await self._update_active_job(job_id, waiting_for=encode_wait(wait), look_at=wait.until if wait else None)
+
+    async def hold_job(self, seen: Job, wait: Wait) -> None:
+        """Record that the job has no index in progress, and waits for an operator, a window or its gates.
+
+        If its controls are no longer those of `seen`, it checks them again immediately.
+        """
+        async with self._open_fenced_transaction() as connection:
+            current = await _lock_job(connection, seen.id)
+            values: dict[str, object] = {"at_rest": True, **_NO_WAIT}
+            if (current.paused, current.request.policy) == (seen.paused, seen.request.policy):
+                values |= {"waiting_for": encode_wait(wait), "look_at": wait.until}
+                if wait.kind is WaitKind.PAUSE and not seen.paused:  # by a gate, like a task
+                    values["paused"] = True
+            await connection.execute(update(job).where(job.c.id == seen.id, ACTIVE_JOB).values(values))
+
+    async def mark_job_active(self, job_id: str) -> None:
+        """End a hold. Any index that the job starts then needs a fresh snapshot, also after a crash."""
+        wait = encode_wait(Wait(WaitKind.SNAPSHOT, "its snapshot"))
+        await self._update_active_job(job_id, at_rest=False, waiting_for=wait, look_at=None)
 
     async def record_job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
         await self._update_active_job(job_id, progress=dict(progress))
@@ -162,17 +180,19 @@ class JobJournal(Journal):
         await self._update_active_job(job_id, comparison=to_json(comparison))
 
     async def start_hop(self, parent_job: Job, new: Task) -> None:
-        """Store the task for a job's next hop.
+        """Store the task for a job's next hop, with the controls that the job has by now.
 
         Raises BusyError if the hop has already started, the job has ended, or another task is running.
         """
         same = (job.c.id == parent_job.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(parent_job.task_id))
-        values = {"task_id": new.id, "task_ids": [*parent_job.task_ids, new.id], **_NO_WAIT}
+        values = {"task_id": new.id, "task_ids": [*parent_job.task_ids, new.id], "at_rest": False, **_NO_WAIT}
         try:
             async with self._open_fenced_transaction() as connection:
                 if (await connection.execute(update(job).where(*same).values(values))).rowcount != 1:
                     raise BusyError("this upgrade has already started, or the upgrade path is no longer active")
-                await insert_task(connection, new)
+                current = await _lock_job(connection, parent_job.id)
+                policy = replace(new.policy, gates=current.request.policy.gates, windows=current.request.policy.windows)
+                await insert_task(connection, replace(new, paused=current.paused, policy=policy))
         except IntegrityError:
             raise make_task_conflict_error(new.cluster_id) from None
 
@@ -193,11 +213,11 @@ class JobJournal(Journal):
 
 async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
     """Abort a job within an existing transaction. See `JobStore.abort`."""
-    await _abort_later_jobs(connection, job.c.id == job_id, at)
+    await abort_later_jobs(connection, job.c.id == job_id, at)
     await _mark_aborted(connection, job_id, at)
 
 
-async def _abort_later_jobs(connection: AsyncConnection, is_first: ColumnElement[bool], at: datetime) -> None:
+async def abort_later_jobs(connection: AsyncConnection, is_first: ColumnElement[bool], at: datetime) -> None:
     first = (await connection.execute(select(job.c.group_id, job.c.sequence).where(is_first, ACTIVE_JOB))).first()
     if first is not None and first.group_id is not None:
         later = select(job.c.id).where(job.c.group_id == first.group_id, job.c.sequence > first.sequence)
@@ -234,6 +254,10 @@ def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str, running: 
         value=cluster_id,
         remedy=advise_running_task(running, name),
     )
+
+
+async def _lock_job(connection: AsyncConnection, job_id: str) -> Job:
+    return _decode_job((await connection.execute(_JOBS.where(job.c.id == job_id).with_for_update(of=job))).one())
 
 
 async def _insert_job(connection: AsyncConnection, new: Job) -> None:

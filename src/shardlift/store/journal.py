@@ -10,6 +10,7 @@ from sqlalchemy import (
     ColumnElement,
     Executable,
     Insert,
+    Row,
     Text,
     Update,
     bindparam,
@@ -63,7 +64,7 @@ _CHECK_LEASE = (
 # Each journal write does this first. It locks the task, so that revisions follow the order of the commits.
 _BUMP_REVISION = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
 _CONTROL = select(
-    task.c.aborting, task.c.paused, task.c.approved, task.c.approval_pending, task.c.rejected, task.c.policy
+    *task.c["aborting", "paused", "approved", "approval_pending", "approval_forced", "rejected", "policy"]
 ).where(task.c.id == bindparam("of_task"))
 _UNRESTORED = (
     select(setting_change)
@@ -138,6 +139,7 @@ class TaskControlState:
     policy: Policy
     rejected: bool = False
     approval_pending: bool = False
+    approval_forced: bool = False
 
 
 class Journal:
@@ -176,14 +178,19 @@ class Journal:
         at: datetime,
         *,
         inherited_progress: Mapping[str, object] | None = None,
+        check: Callable[[TaskControlState], None] | None = None,
     ) -> None:
         """Set a sub-step to RUNNING and count an attempt. The start time is preserved when resuming after a crash.
 
         `inherited_progress`: the progress to carry over from an interrupted attempt.
+        `check`: raises an error to prevent the start. No control can be accepted between the two.
         """
-        await self._update_steps(
-            _START_STEP, task_id, of_node=name, of_order=order, at=at, new_progress=dict(inherited_progress or {})
-        )
+        row = {"of_task": task_id, "of_node": name, "of_order": order, "at": at}
+        async with self._open_fenced_transaction() as connection:
+            await connection.execute(_BUMP_REVISION, {"of_task": task_id})
+            if check is not None:
+                check(_decode_control_state((await connection.execute(_CONTROL, {"of_task": task_id})).one()))
+            await connection.execute(_START_STEP, row | {"new_progress": dict(inherited_progress or {})})
 
     async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
         """Reset sub-steps of the given nodes to WAITING.
@@ -282,8 +289,7 @@ class Journal:
 
     async def load_control_state(self, task_id: str) -> TaskControlState:
         for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
-            policy = decode_policy(row.policy)
-            return TaskControlState(row.aborting, row.paused, row.approved, policy, row.rejected, row.approval_pending)
+            return _decode_control_state(row)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
 
     async def defer_approval(self, task_id: str) -> None:
@@ -291,16 +297,15 @@ class Journal:
         await self._update_approval(task_id, task.c.approved, approved=False, approval_pending=True)
 
     async def confirm_approval(self, task_id: str) -> None:
-        """Let a pending approval take effect, unless an operator has rejected the canary or aborted the task."""
-        is_wanted = task.c.approval_pending & ~(task.c.rejected | task.c.aborting)
+        """Let a pending approval take effect, unless an operator has rejected the canary."""
+        is_wanted = task.c.approval_pending & ~task.c.rejected
         await self._update_approval(task_id, is_wanted, approved=True, approval_pending=False)
 
     async def withdraw_approval(self, task_id: str) -> None:
         """Make the canary wait for another approval, even if a change of the policy had approved it."""
         policy = replace((await self.load_control_state(task_id)).policy, canary=True)
-        await self._update_approval(
-            task_id, task.c.approval_pending, approval_pending=False, policy=encode_policy(policy)
-        )
+        is_unforced = task.c.approval_pending & ~task.c.approval_forced
+        await self._update_approval(task_id, is_unforced, approval_pending=False, policy=encode_policy(policy))
 
     async def _update_approval(self, task_id: str, condition: ColumnElement[bool], **values: object) -> None:
         statement = update(task).where(task.c.id == task_id, condition)
@@ -469,6 +474,11 @@ class Journal:
         async with self._open_fenced_transaction() as connection:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             await connection.execute(change, {"of_task": task_id} | values)
+
+
+def _decode_control_state(row: Row[Any]) -> TaskControlState:
+    approval = {"approval_pending": row.approval_pending, "approval_forced": row.approval_forced}
+    return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), row.rejected, **approval)
 
 
 async def change_upgrade_periods(

@@ -8,7 +8,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.model.held_canary import HeldCanary
-from shardlift.model.task import IMAGE_CHANGING_KINDS
+from shardlift.model.task import IMAGE_CHANGING_KINDS, make_rejection_id
 from shardlift.store.cluster_status import make_task_conflict_error
 from shardlift.store.codec import encode_held_canary
 from shardlift.store.database import Database, fetch_column, write_rows
@@ -56,24 +56,23 @@ async def reopen_rejection(database: Database, upgrade: Task) -> None:
             await connection.execute(update(task).where(task.c.id == upgrade.rejection_id).values(aborting=False))
 
 
-async def record_refused_approval(database: Database, upgrade_id: str) -> bool:
-    """Record that the approval of a held canary lacks a fresh snapshot. Return False if that has been said before."""
-    first = update(task).where(task.c.id == upgrade_id, ~task.c.approval_pending)
-    return await write_rows(database, first.values(approval_pending=True, revision=task.c.revision + 1)) == 1
-
-
-async def release_held_canary(database: Database, upgrade: Task) -> bool:
+async def release_held_canary(connection: AsyncConnection, upgrade_id: str) -> bool:
     """Approve the held canary, so that the runner lifts its exclusion. Return False if it is no longer held."""
+    if not await _lock_idle_holder(connection, upgrade_id):
+        return False
     revised = update(task).values(revision=task.c.revision + 1)
-    async with database.write() as connection:
-        if not await _lock_idle_holder(connection, upgrade.id):
-            return False
-        await connection.execute(_build_hold_statement(upgrade.cluster_id, None))
-        await connection.execute(
-            revised.where(task.c.id == upgrade.id, ~task.c.rejected).values(approved=True, approval_pending=False)
-        )
-        await connection.execute(revised.where(task.c.id == upgrade.rejection_id).values(aborting=True))
+    await connection.execute(
+        update(cluster).where(cluster.c.canary_task_id == upgrade_id).values(encode_held_canary(None))
+    )
+    await connection.execute(revised.where(task.c.id == upgrade_id, ~task.c.rejected).values(approved=True))
+    await connection.execute(revised.where(task.c.id == make_rejection_id(upgrade_id)).values(aborting=True))
     return True
+
+
+async def record_rejection_problem(database: Database, upgrade_id: str, problem: str) -> None:
+    """Add to the message of an aborted upgrade why its canary was not rejected."""
+    noted = update(task).where(task.c.id == upgrade_id).values(fail_message=task.c.fail_message + f"; {problem}")
+    await write_rows(database, noted.values(revision=task.c.revision + 1))
 
 
 async def _lock_idle_holder(connection: AsyncConnection, upgrade_id: str | None) -> bool:

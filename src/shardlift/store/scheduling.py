@@ -91,6 +91,7 @@ def _select_due_jobs() -> Select[*tuple[Any, ...]]:
     - Index rebuilds and their cleanup take priority over a task that has not started.
     - An upgrade path is not due while a task is running, while its own failed task awaits a retry, while the preceding
       job is running, or before its `look_at` time.
+    - A job that has come to rest has no index in progress. It has no priority, and is not due while it is paused.
     - A comparison is offered first to the process named in `worker`, because that process has the queries in memory.
     """
     other = task.alias()
@@ -100,9 +101,10 @@ def _select_due_jobs() -> Select[*tuple[Any, ...]]:
     failed = select(hop.c.id).where(hop.c.id == job.c.task_id, hop.c.status == "FAILED", ~hop.c.aborting)
     queued = select(before.c.id).where(before.c.id == job.c.after, before.c.status == "RUNNING", ~before.c.aborting)
     of_kind = job.c.kind.in_(bindparam("kinds", expanding=True))
-    for_indices = (job.c.aborting & bindparam("any_job", type_=Boolean)) | (of_kind & (job.c.kind == "REINDEX"))
+    is_rebuilding = of_kind & (job.c.kind == "REINDEX") & ~job.c.at_rest
+    for_indices = (job.c.aborting & bindparam("any_job", type_=Boolean)) | is_rebuilding
     in_time = job.c.look_at.is_(None) | (job.c.look_at <= _NOW) | (job.c.worker == bindparam("worker"))
-    free = in_time & ~runs.exists() & ~failed.exists() & ~queued.exists()
+    free = in_time & ~runs.exists() & ~failed.exists() & ~queued.exists() & ~(job.c.paused & job.c.at_rest)
     first = for_indices & ~runs.where(~other.c.at_rest).exists()
     return select(job.c.cluster_id).where(job.c.status == "RUNNING", first | (of_kind & free))
 

@@ -1,7 +1,7 @@
-"""Queries for projects, clusters and tasks, and the writes that need no cluster lease, such as abort requests."""
+"""Queries for projects, clusters and tasks, and the writes that need no cluster lease, such as retries."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import Cluster, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.abandoned_history import IS_ROLLBACK, read_abandoned_histories
 from shardlift.store.cluster_status import (
@@ -23,7 +23,6 @@ from shardlift.store.cluster_status import (
 from shardlift.store.codec import (
     decode_cluster,
     decode_node,
-    decode_policy,
     decode_spare_node,
     encode_breakages,
     encode_held_canary,
@@ -318,7 +317,7 @@ class Store:
             remedy=advise("`shardlift task list CLUSTER` lists a cluster's tasks"),
         )
 
-    async def request_retry(self, task_id: str, at: datetime | None = None) -> bool:
+    async def request_retry(self, task_id: str, at: datetime | None = None, *, keeps_pause: bool = False) -> bool:
         """Set a FAILED task back to RUNNING at its failed sub-step. Return False if it is no longer FAILED.
 
         Raises RefusedError if a newer task has changed the cluster, because the retry could reinstall an old version.
@@ -338,8 +337,7 @@ class Store:
                         status=str(TaskStatus.RUNNING),
                         ended_at=None,
                         fail_message=None,
-                        # A retry also resumes a paused task.
-                        paused=False,
+                        paused=task.c.paused if keeps_pause else False,
                         at_rest=task.c.to_prepare.is_not(None),
                         hold_until=None,
                         waiting_for=None,
@@ -380,35 +378,6 @@ class Store:
             newer: str | None = await connection.scalar(_SUPERSEDING_TASK, {"of_task": task_id})
             return newer
 
-    async def set_task_flags(
-        self,
-        task_id: str,
-        *,
-        paused: bool | None = None,
-        approved: bool | None = None,
-        approval_pending: bool = False,
-        resumed_at: datetime | None = None,
-    ) -> None:
-        """Pause or resume a RUNNING task, or approve its canary.
-
-        This does nothing if the task has ended. A rejected canary cannot be approved.
-        """
-        values: dict[str, object] = {} if approved is None else {"approved": approved}
-        if approval_pending:
-            values["approval_pending"] = ~task.c.approved
-        if resumed_at is not None:
-            values["resumed_at"] = resumed_at
-        if paused is not None:
-            # Clear the stale wait reason. The executor checks the policy again when the task continues.
-            values |= {"paused": paused, "hold_until": None, "waiting_for": None}
-        await write_rows(
-            self.database,
-            update(task)
-            .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
-            .where(*([task.c.rejected.is_(False)] if approved or approval_pending else []))
-            .values(values | {"revision": task.c.revision + 1}),
-        )
-
     async def load_queue_positions(self, project_ids: Iterable[str], now: datetime) -> dict[str, int]:
         """Return each queued task's 1-based position within its project, by task ID.
 
@@ -418,31 +387,6 @@ class Store:
             TASK_QUEUE.c.project_id.in_(project_ids), ~TASK_QUEUE.c.begun
         )
         return {row.task_id: row.place for row in await fetch_rows(self.database, query, build_queue_params(now))}
-
-    async def request_abort(self, task_id: str, status: TaskStatus, summary: str) -> bool:
-        """Abort a RUNNING task at the next safe point, or end a FAILED task immediately with `status`.
-
-        `summary` describes the task's progress, and is appended to its failure message. Returns False if the task has
-        already ended.
-        """
-        async with self.database.write() as connection:
-            result = await connection.execute(
-                update(task)
-                .where(
-                    task.c.id == task_id,
-                    task.c.status.in_((str(TaskStatus.RUNNING), str(TaskStatus.FAILED))),
-                    task.c.aborting.is_(False),
-                )
-                .values(aborting=True, revision=task.c.revision + 1)
-            )
-            if result.rowcount != 1:
-                return False
-            await connection.execute(
-                update(task)
-                .where(task.c.id == task_id, task.c.status == str(TaskStatus.FAILED))
-                .values(status=str(status), fail_message=func.coalesce(task.c.fail_message + "; ", "") + summary)
-            )
-            return True
 
 
 async def insert_project(connection: AsyncConnection, project_id: str, name: str, at: datetime) -> None:
@@ -518,33 +462,3 @@ async def _require_no_pending_system_index_rebuild(connection: AsyncConnection, 
             value=cluster_id,
             remedy="wait for it to finish; if no process is running it, repeat the rebuild with --system-indices",
         )
-
-
-async def set_policy(
-    database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool, at: datetime | None = None
-) -> bool:
-    """Apply `change` to a task's policy atomically.
-
-    If `approved` is set, the task's canary is also approved. Returns False if the task is neither RUNNING nor FAILED,
-    if it was aborted, or if its canary was rejected.
-    """
-    unfinished = (
-        task.c.id == task_id,
-        task.c.status.in_((str(TaskStatus.RUNNING), str(TaskStatus.FAILED))),
-        task.c.aborting.is_(False),
-        task.c.rejected.is_(False),
-    )
-    async with database.write() as connection:
-        row = (
-            await connection.execute(select(task.c.policy, task.c.paused).where(*unfinished).with_for_update())
-        ).one_or_none()
-        if row is None:
-            return False
-        values: dict[str, object] = {"policy": encode_policy(change(decode_policy(row.policy))), "resumed_at": at}
-        if approved:
-            values["approved"] = True
-        if not row.paused:
-            # Clear the stale wait reason. The executor checks the new policy.
-            values |= {"hold_until": None, "waiting_for": None}
-        await connection.execute(update(task).where(*unfinished).values(values | {"revision": task.c.revision + 1}))
-        return True

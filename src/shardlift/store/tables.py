@@ -336,6 +336,7 @@ task = Table(
     Column("to_prepare", String(16)),
     Column("approval_pending", Boolean, nullable=False, server_default=false()),
     Column("snapshot_stages", JSON, nullable=False, server_default="[]"),
+    Column("approval_forced", Boolean, nullable=False, server_default=false()),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
     # At most one running task per cluster, even with concurrent requests.
@@ -374,6 +375,8 @@ job = Table(
     Column("worker", Text),
     Column("results", JSON(none_as_null=True)),
     Column("group_size", Integer, nullable=False, server_default="1"),
+    Column("paused", Boolean, nullable=False, server_default=false()),
+    Column("at_rest", Boolean, nullable=False, server_default=false()),
     _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
 )
 

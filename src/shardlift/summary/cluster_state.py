@@ -20,6 +20,7 @@ from shardlift.model import (
     TaskStatus,
     UpgradePath,
     UpgradePathStatus,
+    Wait,
     WaitAction,
     WaitKind,
 )
@@ -123,7 +124,8 @@ class ClusterState:
         if path is not None and has_more_hops and between and not self.superseded:
             blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
             is_resumed = path.look_at is None  # the recorded reason is then outdated
-            return Phase.PATH_BLOCKED if blocked and not is_resumed else Phase.PATH_WAITS
+            is_paused = path.waits is not None and path.waits.kind is WaitKind.PAUSE
+            return Phase.PATH_BLOCKED if is_paused or (blocked and not is_resumed) else Phase.PATH_WAITS
         phase = Phase.NONE if task is None else get_task_phase(task)
         return Phase.STOPPED if phase is Phase.FAILED and self.superseded else phase
 
@@ -174,7 +176,7 @@ class ClusterState:
     def state(self) -> SummaryState:
         if self.problem is not None or self.stranded_nodes or self.is_canary_unavailable:
             return SummaryState.TROUBLE
-        if self.is_interrupted:
+        if self.is_interrupted or self.rebuild_pause:
             return SummaryState.NEEDS_OPERATOR
         if self.is_rebuilding or self.phase in _STATES:
             return SummaryState.RUNNING if self.is_rebuilding else _STATES[self.phase]
@@ -200,8 +202,15 @@ class ClusterState:
 
     @property
     def is_rebuilding(self) -> bool:
-        """Whether a rebuild is running. A task or path does not advance meanwhile."""
-        return self.rebuild is not None and self.rebuild.status is JobStatus.RUNNING
+        """Whether a rebuild is running. A task or path does not advance meanwhile, unless the rebuild is at rest."""
+        job, has_task = self.rebuild, self.task is not None and self.task.status is TaskStatus.RUNNING
+        return job is not None and job.status is JobStatus.RUNNING and not (job.at_rest and has_task)
+
+    @property
+    def rebuild_pause(self) -> Wait | None:
+        """The wait of a rebuild that a pause has stopped."""
+        job = self.rebuild if self.is_rebuilding else None
+        return job.current_wait if job is not None and job.paused and job.at_rest and not job.aborting else None
 
     @property
     def needs_runner(self) -> bool:
@@ -210,7 +219,7 @@ class ClusterState:
         This is False while its upgrade path is queued behind another cluster's upgrade.
         """
         if self.is_rebuilding:
-            return True
+            return self.rebuild_pause is None
         if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
             wait = self.path.waits if self.path else None
             return wait is None or wait.kind is not WaitKind.QUEUE

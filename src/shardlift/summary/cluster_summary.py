@@ -32,6 +32,7 @@ from shardlift.summary.connection_summary import summarize_connection_problem
 from shardlift.summary.data import ActionKind, Fact, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.facts import build_action_required_fact, describe_client_impact, describe_node_versions
 from shardlift.summary.failure import get_full_failure_cause, get_log_excerpt, get_short_failure_cause
+from shardlift.summary.pauses import make_cluster_control, summarize_paused_job
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import explain_automatic_rollback, format_rollback_data_size
 from shardlift.summary.wording import (
@@ -373,6 +374,11 @@ def summarize_upgrade_path(
     """
     path = cluster_state.path
     assert path is not None, "checked by the caller"
+    if path.waits is not None and path.waits.kind is WaitKind.PAUSE:
+        where = f"before hop {path.begun + 1}" if path.begun else "before its upgrade"
+        detail = _describe_progress(path) + "The pause holds its whole group." * (path.group_size > 1)
+        version = _build_version_fact(cluster_state.cluster, final_target)
+        return summarize_paused_job(cluster_state, path.waits, where, detail.rstrip(), version, may_act=may_act)
     if cluster_state.phase is not Phase.PATH_WAITS:
         return _summarize_blocked_path(cluster_state, path, final_target, old, may_act=may_act, may_rebuild=may_rebuild)
     facts = (
@@ -383,7 +389,8 @@ def summarize_upgrade_path(
     headline, detail = _describe_waiting_upgrade_path(
         cluster_state, path, _describe_next_version(final_target), _describe_progress(path)
     )
-    return Summary(SummaryState.WAITING, headline, detail, facts=facts)
+    resume = (make_cluster_control(cluster_state, ActionKind.RESUME),) if path.paused else ()
+    return Summary(SummaryState.WAITING, headline, detail, resume, facts)
 
 
 def _describe_next_version(image: Image | None) -> str:
@@ -398,13 +405,9 @@ def _build_version_fact(cluster: Cluster, image: Image | None) -> Fact:
     return Fact("Version", f"{cluster.version} to {image.version if image else 'the next one'}")
 
 
-def _format_resume_command(cluster_state: ClusterState, path: UpgradePath) -> str:
+def _format_resume_command(cluster_state: ClusterState) -> str:
     """Return the command that checks a blocked hop again. If no process runs the path, the command must do that."""
-    if cluster_state.unattended:
-        template = "shardlift route watch {}" if len(path.hops) > 1 else "shardlift task retry {} --watch"
-    else:
-        template = "shardlift route resume {}" if len(path.hops) > 1 else "shardlift task retry {}"
-    return command(template, cluster_state.cluster.name)
+    return command("shardlift task retry {}" + " --watch" * cluster_state.unattended, cluster_state.cluster.name)
 
 
 def _summarize_blocked_path(
@@ -426,7 +429,7 @@ def _summarize_blocked_path(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )
     facts = (required_action, describe_client_impact(cluster_state), version)
-    resume = _format_resume_command(cluster_state, path)
+    resume = _format_resume_command(cluster_state)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
     assert wait is not None, "a blocked path has a wait reason"
@@ -497,7 +500,9 @@ def _describe_waiting_upgrade_path(
             "It starts automatically when that upgrade succeeds. Aborting that upgrade also aborts this one.",
         )
     headline = text("{} will be upgraded to {} automatically", name, target)
-    if path.look_at is not None and "window_opens" in wait.evidence:
+    if path.paused:
+        headline = text("{} will pause after the index that it is rebuilding", name)
+    if path.look_at is not None and wait.kind is WaitKind.WINDOW:
         opens = format_time_phrase(path.look_at, cluster_state.now)
         return headline, text("{}Its maintenance window opens {}.", so_far, opens)
     return headline, text("{}Waiting for {}.", so_far, as_message(wait.reason))

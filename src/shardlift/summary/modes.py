@@ -25,7 +25,6 @@ class RollingWording:
     """
 
     requester = "Shardlift"
-    can_pause = True
     is_node_by_node = True
 
     def __init__(self, cluster_state: ClusterState, task: Task) -> None:
@@ -69,7 +68,6 @@ class RollingWording:
 
 
 class FullRestartWording(RollingWording):
-    can_pause = False
     is_node_by_node = False
 
     @property
@@ -102,7 +100,6 @@ class RollbackWording(FullRestartWording):
 
 class RejectionWording(RollingWording):
     requester = "An operator"  # the audit record belongs to the upgrade task
-    can_pause = False
 
     @property
     def title(self) -> str:

@@ -15,6 +15,7 @@ from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Changes, Fact, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.facts import build_action_required_fact
+from shardlift.summary.pauses import make_cluster_control, summarize_paused_job
 from shardlift.summary.wording import (
     as_advice,
     as_message,
@@ -37,6 +38,8 @@ def describe_rebuild_progress(job: Job) -> str:
     """Return what a running rebuild is doing, such as "rebuilding books, 1 of 3: 500 of 2,000 documents"."""
     if job.aborting:
         return "stopping the rebuild, and allowing writes again"
+    if job.at_rest and job.current_wait is None:
+        return "about to continue"
     done, total = job.progress.get("done_documents"), job.progress.get("total_documents")
     documents = f": {done:,} of {format_count(total, 'document')}" if isinstance(total, int) and total else ""
     return f"{job.progress.get('stage', 'preparing the index rebuild')}{documents}"
@@ -96,11 +99,16 @@ def _summarize_running_rebuild(
     done = {result.index for result in job.results}
     count = Fact("Indices", f"{sum(rebuild.index in done for rebuild in job.rebuilds)} of {len(job.rebuilds)} rebuilt")
     clients = Fact("Clients affected", "Possibly", "An index rejects writes while it is being copied")
+    if wait := cluster_state.rebuild_pause:
+        detail = "All indices accept writes."
+        paused = summarize_paused_job(cluster_state, wait, "in its rebuild", detail, count, may_act=may_act)
+        return replace(paused, actions=actions)
     if not cluster_state.unattended:
         started = text("It started {}.", format_time_phrase(job.created_at, cluster_state.now))
         facts = (build_action_required_fact(cluster_state, may_act=may_act), clients, count)
         detail = join_text((_describe_progress(job), started, "No task can run until it has ended."))
-        return Summary(cluster_state.state, text("{} is rebuilding old indices", name), detail, actions, facts)
+        headline = text("{} will pause after this index" if job.paused else "{} is rebuilding old indices", name)
+        return Summary(cluster_state.state, headline, detail, actions, facts)
     steps = [Step("Or stop it, which allows writes again", command=command("shardlift task abort {}", name))]
     if target is not None and not job.aborting:
         resume = command("shardlift reindex {} --for {}", name, target.reference)
@@ -126,11 +134,13 @@ def _describe_progress(job: Job) -> str:
 def _list_actions(job: Job, cluster_state: ClusterState) -> tuple[SummaryAction, ...]:
     cluster = cluster_state.cluster
     stop = command("shardlift task abort {}", cluster.name)
-    return (
-        ()
-        if job.aborting
-        else (SummaryAction(ActionKind.STOP_REBUILD, "Stop the rebuild", stop, cluster_id=cluster.id),)
-    )
+    if job.aborting:
+        return ()
+    actions = [SummaryAction(ActionKind.STOP_REBUILD, "Stop the rebuild", stop, cluster_id=cluster.id)]
+    if job.paused or job.can_be_held:
+        kind = ActionKind.RESUME if job.paused else ActionKind.PAUSE
+        actions.insert(0, make_cluster_control(cluster_state, kind, main=job.paused))
+    return tuple(actions)
 
 
 def _iter_failure_steps(job: Job, cluster_state: ClusterState) -> Iterator[Step]:

@@ -2,7 +2,7 @@
 
 from datetime import timedelta
 
-from shardlift.model import Health, WaitKind
+from shardlift.model import Health, UpgradePath, WaitKind
 from shardlift.summary.breakages import describe_breakages
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import describe_lost_shards, is_blocked_by_old_indices
@@ -38,6 +38,8 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
     if cluster_state.is_interrupted:
         noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)
+    if cluster_state.rebuild_pause and cluster_state.problem is None:
+        return "Paused", "until its rebuild is resumed"
     if cluster_state.rebuild is not None and cluster_state.is_rebuilding and cluster_state.problem is None:
         return "", as_message(to_sentence(describe_rebuild_progress(cluster_state.rebuild)).removesuffix("."))
     if cluster_state.is_idle and cluster_state.problem is None and (leftover := _describe_leftover(cluster_state)):
@@ -87,21 +89,29 @@ def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:
     return text("{} down", format_nodes_with_verb(cluster_state.down_nodes)), cause
 
 
+def _describe_waiting_path(cluster_state: ClusterState, path: UpgradePath, may_act: bool) -> tuple[str, str]:
+    step = f"hop {path.begun} of {len(path.hops)} is done" if path.begun else "no node has been changed"
+    if path.paused:
+        return (
+            ("Paused", f"until it is resumed; {step}") if cluster_state.phase is Phase.PATH_BLOCKED else ("", "Pausing")
+        )
+    if cluster_state.phase is Phase.PATH_BLOCKED:
+        reason = "indices are too old" if is_blocked_by_old_indices(cluster_state) else "an issue must be fixed"
+        reason = "must be finalized" if path.begun and cluster_state.cluster.kept is not None else reason
+        return f"Waiting for {'you' if may_act else 'an operator'}:", f"{step}, and {reason}"
+    queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
+    if queued:
+        return "", f"Starts after {queued}"
+    return "", f"Continues automatically; {step}" if path.begun else "Starts automatically"
+
+
 def _describe_progress(cluster_state: ClusterState, may_act: bool) -> tuple[str, str]:
     task = cluster_state.task
     path = cluster_state.path
     if cluster_state.is_idle:
         return "", _describe_idle_cluster(cluster_state)
     if path is not None and cluster_state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        step = f"hop {path.begun} of {len(path.hops)} is done" if path.begun else "no node has been changed"
-        if cluster_state.phase is Phase.PATH_BLOCKED:
-            reason = "indices are too old" if is_blocked_by_old_indices(cluster_state) else "an issue must be fixed"
-            reason = "must be finalized" if path.begun and cluster_state.cluster.kept is not None else reason
-            return f"Waiting for {'you' if may_act else 'an operator'}:", f"{step}, and {reason}"
-        queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
-        if queued:
-            return "", f"Starts after {queued}"
-        return "", f"Continues automatically; {step}" if path.begun else "Starts automatically"
+        return _describe_waiting_path(cluster_state, path, may_act)
     if task is None or cluster_state.phase is Phase.INCOMPLETE:
         return "Incomplete:", "its creation or deletion is in progress, or was interrupted"
     node = as_node_name(cluster_state.failure.node if cluster_state.failure else task.displayed_node or "")

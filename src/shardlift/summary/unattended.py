@@ -44,6 +44,7 @@ def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[Sum
     else:
         done = f"It has finished {len(cluster_state.finished_nodes)} of {format_count(len(task.total), 'node')}."
         progress = done if task.begun_at else "No node has been changed."
+        progress += " Its approval is pending until it has taken a new snapshot." * task.approval_pending
         facts = (build_version_fact(cluster_state),)
     opens_at = cluster_state.window_opens_at if cluster_state.phase is Phase.WINDOW else None
     window = (

@@ -236,3 +236,26 @@ async def test_abort_does_not_empty_canary_beside_dangling_index(lab: Simulation
     await lab.service.abort(upgrade.id)
     assert "dangling index: ghost" in (await lab.run_tasks()).fail_message
     assert is_canary_excluded(lab, upgrade.total[0])
+
+
+async def fail_canary_start(lab):
+    """Return an upgrade whose canary stays down, after it has opened its data with the new version."""
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
+    lab.world.nodes[task.total[0]].fails_with = task.image_id
+    return await lab.run_tasks()
+
+
+@pytest.mark.slow
+async def test_abort_rejects_a_canary_that_has_failed_to_start(lab) -> None:
+    task = await fail_canary_start(lab)
+    await lab.service.abort(task.id)
+    await lab.run_tasks()
+    await assert_canary_reverted(lab, task)
+
+
+@pytest.mark.slow
+async def test_abort_says_why_it_cannot_reject_a_failed_canary(lab) -> None:
+    task = await fail_canary_start(lab)
+    lab.world.kill_node(task.total[1])
+    await lab.clock.sleep(10)
+    assert "cannot be rejected" in (await lab.service.abort(task.id)).fail_message

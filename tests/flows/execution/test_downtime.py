@@ -19,7 +19,6 @@ from shardlift.model.downtime import find_downtime_end, find_downtime_start, mea
 from shardlift.model.requests import RestartRequest
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.store.codec import decode_plan, encode_plan
-from shardlift.store.store import set_policy
 from shardlift.summary import state_loader
 from shardlift.summary.facts import describe_client_impact
 from tests.support.clusters.worlds import NEW, SimulationLab, open_lab, trigger_once
@@ -33,6 +32,7 @@ from tests.support.tasks.full_restarts import (
     submit_full_restart_upgrade,
 )
 from tests.support.tasks.manual_upgrades import ManualOperator, wait_for_stop_prompt
+from tests.support.tasks.stored_policy import set_policy
 
 VIRTUAL_TIME = True
 

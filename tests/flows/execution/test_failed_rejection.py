@@ -11,10 +11,10 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import SubStep, Task, TaskStatus
-from shardlift.store.store import set_policy
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab, trigger_once
 from tests.support.tasks.canaries import HOOK, assert_canary_reverted, is_canary_excluded, start_canary_upgrade
 from tests.support.tasks.manual_upgrades import ManualOperator
+from tests.support.tasks.stored_policy import set_policy
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,6 @@ from shardlift.model import (
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.journal import Journal
-from shardlift.store.store import set_policy
 from shardlift.summary.phase import Absence, get_absent_nodes
 from tests.support.clusters.worlds import NEW, SimulationLab
 from tests.support.tasks.manual_upgrades import (
@@ -30,6 +29,7 @@ from tests.support.tasks.manual_upgrades import (
     wait_for_stop_command_exit,
     wait_for_stop_prompt,
 )
+from tests.support.tasks.stored_policy import set_policy
 
 VIRTUAL_TIME = True
 

@@ -140,7 +140,7 @@ async def test_aborting_paused_task_reports_state_of_each_node(lab: SimulationLa
     assert lab.world.count_lost_writes() == {}
 
 
-async def test_failed_or_finished_task_rejects_pause_resume_and_approve(lab: SimulationLab, wording) -> None:
+async def test_failed_or_finished_task_rejects_pause_and_approve(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     with pytest.raises(RefusedError) as raised:
         await lab.service.approve(task.id)
@@ -149,12 +149,12 @@ async def test_failed_or_finished_task_rejects_pause_resume_and_approve(lab: Sim
     failed = await run_with_requests_at_step(lab, task, 0, 0, lab.service.pause)
     assert (failed.status, failed.paused, failed.blocked_by) == (TaskStatus.FAILED, True, None)
     assert failed.get_node_steps(task.total[0])[10].status is StepStatus.FAILED, "it failed before it could pause"
-    for request in (lab.service.pause, lab.service.resume, lab.service.approve):
+    for request in (lab.service.pause, lab.service.approve):
         with pytest.raises(RefusedError) as refused:
             await request(task.id)
         assert f"task retry {task.id}" in (refused.value.remedy or "")
     lab.world.nodes[task.total[0]].starts = True
-    assert not (await lab.service.retry(task.id)).paused, "a retry ends the pause"
+    assert (await lab.service.retry(task.id)).paused, "only a resume ends the pause"
     await lab.service.abort(task.id)
     with pytest.raises(RefusedError) as raised:
         await lab.service.pause(task.id)

@@ -32,8 +32,8 @@ from shardlift.simulator import membership
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.entities import IndexSpec
+from shardlift.store.controls import Approval, ControlStore, OutdatedControlError
 from shardlift.store.rejection import request_rejection
-from shardlift.store.store import set_policy
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab, open_lab, trigger_once
 from tests.support.tasks.canaries import (
     CANARY,
@@ -44,6 +44,7 @@ from tests.support.tasks.canaries import (
     start_canary_upgrade,
 )
 from tests.support.tasks.manual_upgrades import ManualOperator, wait_for_rejoin_prompt, wait_for_stop_prompt
+from tests.support.tasks.stored_policy import set_policy
 
 VIRTUAL_TIME = True
 
@@ -120,9 +121,11 @@ async def test_rejecting_canary_resumes_paused_task_and_blocks_later_approval(la
         with pytest.raises(RefusedError) as raised:
             await late
         assert raised.value.message == wording
-    for late in ({"approved": True}, {"paused": True}):  # requests that read the task before the rejection
-        await lab.service.store.set_task_flags(task.id, **late)
-    resumed = await lab.service.resume(task.id)
+    controls = ControlStore(lab.service.store.database)  # for requests that read the task before the rejection
+    with pytest.raises(OutdatedControlError):
+        await controls.approve(Approval(task.id), lab.clock.now())
+    await controls.pause(task.id)
+    resumed = await lab.reload_task(task)
     assert (resumed.approved, resumed.paused) == (False, False)
     await lab.run_tasks()
     await assert_canary_reverted(lab, task)

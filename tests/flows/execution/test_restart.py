@@ -10,9 +10,9 @@ import pytest
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Policy, SubStep, TaskStatus, WaitKind
 from shardlift.model.requests import RestartRequest
-from shardlift.store.store import set_policy
 from tests.support.clusters.worlds import SimulationLab
 from tests.support.tasks.manual_upgrades import wait_for_stop_prompt
+from tests.support.tasks.stored_policy import set_policy
 
 VIRTUAL_TIME = True
 

@@ -15,11 +15,11 @@ from shardlift.model.requests import RestartRequest
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
 from shardlift.store import tables
-from shardlift.store.store import set_policy
 from shardlift.store.task_reader import TaskReader
 from tests.support.clusters.worlds import NEW, SimulationLab, open_lab, trigger_once
 from tests.support.tasks.full_restarts import DOWNTIME, assert_original_state, submit_full_restart_upgrade
 from tests.support.tasks.manual_upgrades import ManualOperator, wait_for_stop_prompt
+from tests.support.tasks.stored_policy import set_policy
 
 VIRTUAL_TIME = True
 FIRST, SECOND, THIRD = (f"lab-1-ess-esn-{number}-1" for number in (1, 2, 3))

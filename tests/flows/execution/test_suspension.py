@@ -9,9 +9,9 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import Policy, StepStatus, Strategy, SubStep, TaskStatus
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
-from shardlift.store.store import set_policy
 from tests.support.clusters.worlds import NEW, OLD, LabInterceptor, SimulationLab
 from tests.support.tasks.manual_upgrades import wait_for_stop_command_exit
+from tests.support.tasks.stored_policy import set_policy
 from trials.virtual_time import VirtualLoop
 
 VIRTUAL_TIME = True

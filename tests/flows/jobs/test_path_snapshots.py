@@ -3,11 +3,12 @@
 import pytest
 
 from shardlift.model import EngineKind, Policy, Strategy, UpgradePathStatus, WaitKind
-from shardlift.model.requests import UpgradeKind, UpgradeRequest
+from shardlift.model.requests import Control, UpgradeKind, UpgradeRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.entities import IndexSpec
 from tests.support.api.lab_views import views
 from tests.support.clusters.worlds import Crash
+from trials.path_controls import control_path
 
 __all__ = ["views"]
 
@@ -85,7 +86,7 @@ async def test_path_that_waits_for_a_separate_rebuild_takes_one_snapshot_before_
     assert list_snapshots(lab) == EXPECTED[:1]
     await lab.service.reindexing.start(await lab.service.load_cluster(lab.cluster.id), IMAGES[-1])
     await lab.advance_jobs()
-    await lab.service.upgrade_paths.resume(lab.cluster)
+    await control_path(lab.service, Control.RESUME, lab.cluster)
     path = await run_path(lab)
     assert list_snapshots(lab) == EXPECTED
     jobs = await lab.service.upgrade_paths.list_jobs(path)

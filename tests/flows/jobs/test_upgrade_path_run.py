@@ -23,12 +23,13 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.job import JobKind
-from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
+from shardlift.model.requests import Control, RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.reindexing import count_documents
 from shardlift.store.database import StoreError
 from shardlift.store.journal import Journal
 from tests.support.clusters.worlds import Crash, SimulationLab
+from trials.path_controls import control_path
 
 VIRTUAL_TIME = True
 
@@ -179,7 +180,7 @@ async def test_upgrade_path_waits_for_operator_to_rebuild_indices(lab: Simulatio
         assert {(node.engine, node.version) for node in lab.world.nodes.values()} == {(engine, Version.parse(version))}
         rebuild_indices(lab)
         assert (await run_until_idle(lab)).begun == hop, "the next check is delayed"
-        await lab.service.upgrade_paths.resume(await load_cluster(lab))
+        await control_path(lab.service, Control.RESUME, await load_cluster(lab))
     done = await run_until_idle(lab)
     assert (done.status, done.waiting_for) == (UpgradePathStatus.SUCCESS, None)
     assert done.ended_at is not None
@@ -256,7 +257,9 @@ async def test_aborting_upgrade_path_stops_index_rebuild(lab: SimulationLab) -> 
     async with lab.run_background_worker():
         while lab.world.indices["index-0"].is_writable:
             await lab.clock.sleep(0.1)
-        assert (await lab.service.upgrade_paths.abort(await load_cluster(lab))).status is UpgradePathStatus.ABORTED
+        assert (
+            await control_path(lab.service, Control.ABORT, await load_cluster(lab))
+        ).status is UpgradePathStatus.ABORTED
         await lab.clock.sleep(600)
     assert_indices_unchanged(lab)
 
@@ -274,7 +277,7 @@ async def test_index_rebuild_is_completed_or_undone_after_crash(lab: SimulationL
     assert not lab.world.indices["index-0"].is_writable
     lab.fault = lambda _when, _what, _where: None
     if aborted:
-        await lab.service.upgrade_paths.abort(await load_cluster(lab))
+        await control_path(lab.service, Control.ABORT, await load_cluster(lab))
         await lab.service.create_runner(kinds=()).finish_pending_work()
         assert_indices_unchanged(lab)
     else:
@@ -299,7 +302,7 @@ async def test_operator_can_rebuild_indices_while_upgrade_path_waits(lab: Simula
     await start_upgrade_path(lab, image=OS_2.reference)
     assert (await run_until_idle(lab)).waits.kind is WaitKind.HOP_BLOCKED
     await lab.service.reindexing.start(await load_cluster(lab), OS_2)
-    await lab.service.upgrade_paths.resume(await load_cluster(lab))
+    await control_path(lab.service, Control.RESUME, await load_cluster(lab))
     assert (await run_until_idle(lab)).status is UpgradePathStatus.SUCCESS
 
 
@@ -316,7 +319,7 @@ async def test_upgrade_path_waits_for_operator_after_failed_rebuild(lab: Simulat
     assert "the engine refuses it" in path.waiting_for
     assert path.look_at - lab.clock.now() > timedelta(minutes=50)
     lab.fault = lambda _when, _what, _where: None
-    await lab.service.upgrade_paths.resume(await load_cluster(lab))
+    await control_path(lab.service, Control.RESUME, await load_cluster(lab))
     assert (await run_until_idle(lab)).status is UpgradePathStatus.SUCCESS
 
 
@@ -360,14 +363,14 @@ async def test_aborting_current_task_aborts_upgrade_path(lab: SimulationLab) -> 
     ended = await run_until_idle(lab)
     assert (ended.status, ended.begun) == (UpgradePathStatus.ABORTED, 1)
     with pytest.raises(RefusedError) as raised:
-        await lab.service.upgrade_paths.resume(await load_cluster(lab))
+        await control_path(lab.service, Control.RESUME, await load_cluster(lab))
     assert UpgradePathStatus.ABORTED in raised.value.message
 
 
 async def test_aborting_upgrade_path_aborts_its_task(lab: SimulationLab) -> None:
     started = await start_upgrade_path(lab)
     assert started.task_id is not None
-    assert (await lab.service.upgrade_paths.abort(await load_cluster(lab))).status is UpgradePathStatus.ABORTED
+    assert (await control_path(lab.service, Control.ABORT, await load_cluster(lab))).status is UpgradePathStatus.ABORTED
     await lab.run_tasks()
     task = await lab.service.load_task(started.task_id)
     assert (task.status, task.aborting) == (TaskStatus.FAILED, True)

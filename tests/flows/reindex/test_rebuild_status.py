@@ -8,7 +8,7 @@ from shardlift.cli.connection.in_process import InProcessConnection
 from shardlift.cli.connection.session import Session
 from shardlift.errors import BusyError
 from shardlift.model import Version
-from shardlift.model.requests import RestartRequest
+from shardlift.model.requests import Control, RestartRequest
 from shardlift.summary.data import ActionKind, SummaryState
 from shardlift.summary.state_loader import load_cluster_state, load_cluster_states
 from shardlift.summary.status_line import format_status_line
@@ -66,7 +66,7 @@ async def test_check_of_a_restart_reports_the_rebuild(lab) -> None:
 
 async def test_stop_records_a_rename_that_a_crash_has_left_unrecorded(lab) -> None:
     await crash_during_rebuild(lab, "after", "replace_index", "index-0")
-    await lab.service.rebuilds.abort(lab.cluster)
+    await lab.service.control(Control.ABORT, lab.cluster.id)
     await lab.advance_jobs()
     summary = await summarize(lab)
     assert [changes.lines for changes in summary.changes] == [(RENAME,)]
@@ -76,7 +76,7 @@ async def test_stop_records_a_rename_that_a_crash_has_left_unrecorded(lab) -> No
 async def rebuild_in_two_runs(lab) -> None:
     """Stop a rebuild after its first index, and rebuild the other one with a snapshot."""
     await crash_during_rebuild(lab)
-    await lab.service.rebuilds.abort(lab.cluster)
+    await lab.service.control(Control.ABORT, lab.cluster.id)
     await lab.advance_jobs()
     await lab.service.reindexing.start(lab.cluster, NEW)
     await lab.advance_jobs()

@@ -13,11 +13,12 @@ import pytest
 from shardlift.admission.admission import Admission
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Strategy, Task, TaskStatus, UpgradePathStatus
-from shardlift.model.requests import PolicyChange, UpgradeRequest
+from shardlift.model.requests import Control, PolicyChange, UpgradeRequest
 from shardlift.runner.runner import Runner
 from shardlift.simulator.builder import make_sim_image
 from shardlift.store.store import Store
 from tests.support.clusters.worlds import SimulationLab
+from trials.path_controls import control_path
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +77,7 @@ async def _abort_after_iterations(lab: SimulationLab, moment: int) -> int:
         await yield_to_event_loop(moment)
         while moment == AFTER_START and (await paths.load_latest(lab.cluster)).begun == 1:
             await yield_to_event_loop(1)
-        await paths.abort(lab.cluster)
+        await control_path(lab.service, Control.ABORT, lab.cluster)
 
     await asyncio.gather(lab.advance_jobs(), abort())
     assert (await paths.load_latest(lab.cluster)).status is UpgradePathStatus.ABORTED, moment

@@ -16,10 +16,11 @@ from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus, UpgradePathStatus
-from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeKind, UpgradeRequest
+from shardlift.model.requests import Control, CreateClusterRequest, NodeGroup, UpgradeKind, UpgradeRequest
 from shardlift.store.tables import metadata
 from tests.support.databases.fleet import NEW, create_instrumented_database
 from tests.support.databases.postgresql import run_postgres_server
+from trials.path_controls import control_path
 
 _STALL_S = 15
 
@@ -58,7 +59,7 @@ async def test_upgrade_path_completes_despite_database_stalls(fast_home: Path, k
             await run_with_locked_database(settings, service.resume(task_id))
             while "indices to be rebuilt" not in ((await paths.load_latest(cluster)).waiting_for or ""):
                 await service.clock.sleep(0.1)
-            await run_with_locked_database(settings, paths.resume(cluster))
+            await run_with_locked_database(settings, control_path(service, Control.RESUME, cluster))
             while (path := await paths.load_latest(cluster)).status is UpgradePathStatus.RUNNING:
                 # The next hop may wait for the rebuilt replicas. Any other scheduled retry follows an error.
                 assert path.look_at is None or set(path.waits.evidence) == {"since"}, path.waiting_for

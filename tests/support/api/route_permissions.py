@@ -46,7 +46,7 @@ _ROUTES = {
         GET /activity; GET /releases; GET /operations/{operation_id}; GET /live/operations/{operation_id}
         GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
         GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
-        GET /tasks/{task_id}/rules""",
+        GET /tasks/{task_id}/rules; GET /clusters/{name}/rules""",
     "run tasks": """
         POST C/inst-type/{inst_type}/image/upgrade; PUT C/upgrade/{action_id}/retry
         POST C/inst-type/{inst_type}/azmigrate; PUT C/instance/{instance_id}/replace
@@ -63,10 +63,11 @@ _ROUTES = {
         POST A/tasks/{task_id}/reject; POST A/clusters/{cluster}/reindex/abort; POST /clusters/{name}/rebuild/stop
         GET /tasks/{task_id}/approve; POST /tasks/{task_id}/do/approve
         POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
-        POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
+        POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/do/{action}
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks
         POST /groups/checks; POST /groups/{operation_id}; POST /operations/{operation_id}/abort
-        POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules
+        POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules; POST /clusters/{name}/rules
+        POST /tasks/{task_id}/do/reject; POST /tasks/{task_id}/do/fail
         POST A/tasks/{task_id}/finalize/checks
         POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",
     "roll back an upgrade": """

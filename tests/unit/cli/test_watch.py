@@ -102,7 +102,7 @@ def test_view_collapses_nodes_to_fit_terminal_height(wording) -> None:
 def test_approval_wait_shows_command_and_prompt(wording) -> None:
     lines = render_view(TaskView(make_tracked_task(11, APPROVAL), is_prompting=True))
     assert next(line for line in lines if line.startswith("  ◆ books-ess-esn-1-1 ")) == wording
-    assert lines[-3:] == ["  shardlift task approve books", "", APPROVE_PROMPT]
+    assert lines[-3:] == ["  shardlift task approve books", "", f"{APPROVE_PROMPT} Approval cannot be undone."]
 
 
 def test_prompt_requires_confirmation_if_approval_is_not_offered() -> None:

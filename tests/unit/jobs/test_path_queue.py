@@ -6,10 +6,11 @@ import pytest
 
 from shardlift.errors import BusyError
 from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import Control, UpgradeRequest
 from shardlift.store.jobs import JobStore
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import sign_in_with_token
+from trials.path_controls import control_path
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -48,7 +49,7 @@ async def test_aborting_queued_upgrade_cancels_only_later_ones(world: ApiProject
 
 async def test_aborting_first_cluster_before_its_task_cancels_group(world: ApiProject) -> None:
     staging, prod = await queue_upgrades(world, "prod")
-    await world.service.upgrade_paths.abort(staging)
+    await control_path(world.service, Control.ABORT, staging)
     assert await advance_paths(world, [staging, prod]) == ["ended", "ended"]
 
 
@@ -90,5 +91,5 @@ async def test_repeated_abort_reaches_task_that_a_crash_has_spared(world: ApiPro
     await advance_paths(world, await queue_upgrades(world))
     path = await world.service.upgrade_paths.load_latest(world.cluster)
     await JobStore(world.service.store.database).abort(path.id, datetime.now(UTC))
-    await world.service.upgrade_paths.abort(world.cluster)
+    await control_path(world.service, Control.ABORT, world.cluster)
     assert (await world.service.load_task(path.task_id)).aborting

@@ -3,6 +3,7 @@
 import json
 import random
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -15,6 +16,7 @@ from shardlift.server.auth.signing import sign_request
 from shardlift.server.css.documents import UpgradeDetailInfo, UpgradeDetailPage
 from shardlift.server.css.pages import UpgradeDetailCache
 from shardlift.service.service import Service
+from shardlift.store.controls import ControlStore, OutdatedControlError
 from shardlift.store.database import Database
 from shardlift.store.journal import Journal
 from shardlift.store.store import Store
@@ -102,10 +104,12 @@ class RandomWriter:
 
     async def _send_operator_request(self) -> None:
         task, choice = self._pick_step()[0], self._rng.randrange(4)
+        controls, now = ControlStore(self._store.database), self._lab.clock.now()
         if choice == 0:
-            await self._store.set_task_flags(task.id, paused=self._rng.random() < 0.5)
+            await (controls.pause(task.id) if self._rng.random() < 0.5 else controls.resume(task.id, (), now))
         elif choice == 1:
-            await self._store.request_abort(task.id, TaskStatus.PARTIAL_FAILED, "given up")
+            with suppress(OutdatedControlError):
+                await controls.abort(task.id, TaskStatus.PARTIAL_FAILED, "given up", now)
         else:
             await self._request_retry(task)
 

@@ -7,6 +7,7 @@ from typing import Any
 from sqlalchemy import event
 
 from shardlift.model import TaskKind
+from shardlift.store.controls import ControlStore
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import _PAGE, _TOTAL, Store
 from tests.support.clusters.samples import START, make_task
@@ -30,7 +31,7 @@ async def test_polling_queries_avoid_full_table_scans(tmp_path: Path) -> None:
         )
         assert await store.load_task_revisions("project", "cluster", TaskKind.UPGRADING, 1, 10) is None
         assert len(await store.load_tasks_by_id([task.id, "b"])) == 1
-        await store.set_task_flags(task.id, paused=True)  # forces the next read to query changed sub-steps
+        await ControlStore(store.database).pause(task.id)  # forces the next read to query changed sub-steps
         assert list(await store.load_latest_tasks([cluster.id, "b"])) == [cluster.id]
     assert len(sent) == 7
     with sqlite3.connect(path) as connection:

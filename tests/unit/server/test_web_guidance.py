@@ -88,7 +88,7 @@ async def test_error_shows_who_aborted_task_and_activity_lists_refusals(world: A
     (heading,) = find_texts(r"<h1>.*?</h1>", (await browser.submit_form(f"/tasks/{task.id}/do/resume")).text)
     assert who in heading
     assert heading.partition(who)[0] == wording  # the rest has the current time
-    await browser.submit_form("/clusters/books/path/abort", confirm="wrong")
+    await browser.submit_form("/clusters/books/do/abort", confirm="wrong")
     response = await world.api.call(key, "POST", f"/api/v1/tasks/{task.id}/pause", token=True)
     assert who in response.json()["message"]
     assert response.json()["message"].replace(who, "<who>") == wording

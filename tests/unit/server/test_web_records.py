@@ -11,7 +11,7 @@ import pytest
 from shardlift.access.sessions import Role, SessionUser
 from shardlift.errors import RefusedError
 from shardlift.model import TaskStatus
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import Control, UpgradeRequest
 from shardlift.server.web.forms import Form
 from shardlift.server.web.views.history import format_task_title
 from shardlift.service.clusters.names import convert_to_cluster_name, validate_adopted_cluster_name
@@ -20,6 +20,7 @@ from shardlift.store.sessions import SessionStore
 from tests.support.api.api_project import NEW, add_cluster
 from tests.support.api.web_ui_client import Browser, create_sign_in_link, sign_in_with_link, sign_in_with_token
 from tests.support.clusters.samples import START, make_task
+from trials.path_controls import control_path
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -87,7 +88,7 @@ async def test_guest_can_follow_a_group(world):
 @pytest.mark.slow
 async def test_group_says_that_a_cluster_was_removed(world):
     group_id, second = await start_group(world)
-    await world.service.upgrade_paths.abort(second)
+    await control_path(world.service, Control.ABORT, second)
     await world.service.store.remove_cluster(second.id)
     browser = await sign_in_with_token(world.api, world.credentials.token)
     assert "1 of its 2 clusters was removed" in await read(browser, f"/groups/{group_id}")

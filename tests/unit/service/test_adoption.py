@@ -12,7 +12,7 @@ from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings, TaskStatus
-from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
+from shardlift.model.requests import Control, MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal
@@ -21,6 +21,7 @@ from tests.support.clusters.engine_servers import find_unused_url
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.samples import make_image, make_task
 from tests.support.remedies.remedy_parser import extract_shell_commands
+from trials.path_controls import control_path
 
 pytestmark = pytest.mark.slow
 
@@ -120,7 +121,7 @@ async def test_replacement_cluster_inherits_no_state(
         with pytest.raises(BusyError) as raised:
             await service.adopt(project, "search", prod, replaces=True)
         assert raised.value.message == wording
-        await service.upgrade_paths.abort(old)
+        await control_path(service, Control.ABORT, old)
         new = (await service.adopt(project, "search", prod, replaces=True)).cluster
         assert (new.snapshots, service.spare_hosts.get_host_zones(new)) == (SnapshotSettings(), {})
         assert ((await service.list_tasks(new.id)).total, await service.upgrade_paths.list_for_cluster(new)) == (0, ())

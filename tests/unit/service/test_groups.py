@@ -10,7 +10,7 @@ from shardlift.errors import UsageError
 from shardlift.hosts.kinds import ADOPTED
 from shardlift.model import Finding, PlannedHop, Severity
 from shardlift.model.finding import FindingTag
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import Control, UpgradeRequest
 from shardlift.server.native.groups import GroupBody
 from shardlift.server.web.views.overview import build_overview
 from shardlift.service.tasks.groups import GroupMemberCheck
@@ -19,6 +19,7 @@ from shardlift.summary.data import SummaryState
 from shardlift.summary.group_summary import build_group_verdict, describe_member_check
 from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.api.web_ui_client import sign_in_with_token
+from trials.path_controls import control_path
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -60,11 +61,11 @@ async def test_group_upgrade_can_be_checked_reordered_and_started_in_web_ui(worl
     assert f'action="{url}"' not in started
     assert (await browser.submit_form(url, **selected, **order)).status_code == 400
 
-    await world.service.upgrade_paths.abort(books)
+    await control_path(world.service, Control.ABORT, books)
     group = (await world.call("GET", f"/api/v1{url}", token=True)).json()
     assert (group["status"], group["clusters"][1]["text"]) == ("RUNNING", wording)
     assert [cluster["route"]["group_id"] for cluster in group["clusters"]] == [group_id] * 2
-    await world.service.upgrade_paths.abort(staging)
+    await control_path(world.service, Control.ABORT, staging)
     assert (await world.call("GET", f"/api/v1{url}", token=True)).json()["status"] == "ABORTED"
 
 
@@ -123,7 +124,7 @@ async def test_group_cannot_span_projects(world: ApiProject, wording) -> None:
     assert (
         await world.call("GET", f"/api/v1/groups/{other_response.json()['group_id']}", token=True)
     ).status_code == 404
-    await world.service.upgrade_paths.abort(other.cluster)
+    await control_path(world.service, Control.ABORT, other.cluster)
 
 
 async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(world: ApiProject) -> None:

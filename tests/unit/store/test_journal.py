@@ -21,9 +21,9 @@ from shardlift.model import (
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.model.requests import RULE_FLAGS, UpgradeRequest, build_upgrade_intent
 from shardlift.model.time_series import LoadCounters, Point, TimeSeries
+from shardlift.store.controls import Approval, ControlStore, OutdatedControlError
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.journal import Journal, list_unrestored_settings, load_undo_log
-from shardlift.store.store import set_policy
 from shardlift.store.time_series import load_series, write_series
 from tests.support.clusters.samples import IMAGE, make_cluster
 from tests.support.clusters.worlds import NEW, SimulationLab
@@ -97,10 +97,10 @@ async def test_retry_repeats_earlier_steps_only_if_node_is_still_running(
     await advance_to_step(journal, task, done, 12, SUCCESS)
     await advance_to_step(journal, task, sibling, 3, SUCCESS)
     await advance_to_step(journal, task, failed, order, FAILED)
-    await lab.service.pause(task.id)
+    await ControlStore(lab.service.store.database).pause(task.id)
     await journal.end_task(task.id, TaskStatus.FAILED, "no", lab.clock.now())
     retried = await lab.service.retry(task.id)
-    assert (retried.status, retried.paused, retried.fail_message) == (TaskStatus.RUNNING, False, None)
+    assert (retried.status, retried.paused, retried.fail_message) == (TaskStatus.RUNNING, True, None)
     assert [at for at, status in enumerate(await load_step_statuses(lab, task, failed)) if status is WAITING] == [
         *again,
         *range(order + 1, 13),
@@ -161,8 +161,9 @@ async def test_operator_requests_are_visible_to_running_task(lab: SimulationLab)
     task, journal = await submit_and_claim_task(lab)
     control = await journal.load_control_state(task.id)
     assert (control.aborting, control.paused, control.approved, control.policy) == (False, False, False, Policy())
-    await lab.service.store.set_task_flags(task.id, paused=True, approved=True)
-    assert await set_policy(lab.service.store.database, task.id, lambda _: Policy(by_hand=True), approved=True)
+    controls, at = ControlStore(lab.service.store.database), lab.clock.now()
+    await controls.pause(task.id)
+    await controls.change_policy(task.id, (), lambda _: Policy(by_hand=True), at, Approval(task.id))
     control = await journal.load_control_state(task.id)
     assert (control.paused, control.approved, control.policy) == (True, True, Policy(by_hand=True))
 
@@ -175,10 +176,12 @@ async def test_operator_requests_are_visible_to_running_task(lab: SimulationLab)
     now = await lab.reload_task(task)
     assert (now.at_rest, now.hold_until, now.waits.reason) == (False, None, "a response")
 
-    assert await lab.service.store.request_abort(task.id, TaskStatus.FAILED, "0 of 3")
-    assert not await lab.service.store.request_abort(task.id, TaskStatus.FAILED, "0 of 3"), "it is being aborted"
+    await controls.abort(task.id, TaskStatus.FAILED, "0 of 3", at)
+    with pytest.raises(OutdatedControlError):
+        await controls.abort(task.id, TaskStatus.FAILED, "0 of 3", at)
     assert (await journal.load_control_state(task.id)).aborting
-    assert not await set_policy(lab.service.store.database, task.id, lambda _: Policy(), approved=False)
+    with pytest.raises(OutdatedControlError):
+        await controls.change_policy(task.id, (), lambda _: Policy(), at)
 
 
 async def test_undo_log_tracks_each_change_until_reverted(lab: SimulationLab) -> None:

@@ -7,12 +7,12 @@ import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult, report_breakages
 from shardlift.cli.display.output import make_stdout_console, print_notice
+from shardlift.cli.display.started_task import show_started_task
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Literal, NoReturn
 import typer
 
 from shardlift.cli.commands.restart_start import preview_restart_and_hold, start_restart
-from shardlift.cli.commands.tasks import show_or_run_new_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.activities import make_progress_post
@@ -15,6 +14,7 @@ from shardlift.cli.display.announcements import announce_stages
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.hold import can_hold
 from shardlift.cli.display.output import AsJson, print_json, print_notice
+from shardlift.cli.display.started_task import show_or_run_new_task
 from shardlift.cli.options.common import (
     ByHand,
     ClusterRef,

@@ -1,42 +1,29 @@
 """The `shardlift reindex` command."""
 
 import shlex
-import time
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.session import Session, get_api_client, get_cli_session
+from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_notice, print_table
 from shardlift.cli.display.prompts import require_confirmation
+from shardlift.cli.display.rebuilds import print_rebuild_results, run_rebuild
 from shardlift.cli.options.common import ClusterRef, Repository, SystemIndices
-from shardlift.errors import RefusedError, ShardliftError
+from shardlift.errors import RefusedError
 from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.rebuilds import (
     UPDATE_DELETION_JOBS,
     describe_rollovers,
-    describe_snapshot_location,
-    describe_snapshot_retention,
 )
-from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
-from shardlift.timing.deadlines import Deadline
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
-
-_ABORT_TIMEOUT_S = 150.0  # a job waits up to two minutes for an unreachable cluster
-_POLL_INTERVAL_S = 0.2
-_UNFINISHED_CLEANUP = (
-    "the cleanup is not finished, so an index may still reject writes. Keep its write block and its rebuilt- copy, and "
-    "run the command again"
-)
 
 
 def reindex(
@@ -76,55 +63,20 @@ def reindex(
             rerun += " --system-indices" * system_indices + " --no-snapshot" * no_snapshot
             _confirm_rebuilds(plan, f"{rerun} --repository {shlex.quote(repository)}" if repository else rerun)
         confirmed = [rebuild["index"] for rebuild in plan["rebuilds"]]
-        operation = _run_rebuild(get_cli_session(context), cluster, body | {"confirmed_indices": confirmed})
+        body["confirmed_indices"] = confirmed
+        cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
+        operation = run_rebuild(
+            get_cli_session(context), cluster_id, lambda: client.post("clusters", cluster, "reindex", body=body)
+        )
     results, snapshots = (operation["results"], operation["snapshots"]) if operation else ([], [])
     if as_json:
         print_json(plan | {"done": operation is not None, "results": results, "snapshots": snapshots})
     elif operation is not None:
         skipped = sum(result["new"] is None and bool(result["warning"]) for result in results)
         rebuilt = format_count(len(results) - skipped, "index", "indices")
-        _print_results(operation, f"Rebuilt {rebuilt} of {cluster} for {image}.")
+        print_rebuild_results(operation, f"Rebuilt {rebuilt} of {cluster} for {image}.")
     if plan["findings"] or plan["snapshot_blocker"]:
         raise typer.Exit(RefusedError.exit_code)
-
-
-def _run_rebuild(session: Session, cluster: str, body: Mapping[str, object]) -> api.OperationDocument:
-    client = session.get_client()
-    cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
-    with session.run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
-        operation = client.post("clusters", cluster, "reindex", body=body)
-        try:
-            return wait_for_operation_or_abort(
-                client,
-                operation,
-                "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
-                "the indices that were already rebuilt are kept. Run the command again for the rest",
-                _UNFINISHED_CLEANUP,
-            )
-        except ShardliftError as error:
-            failure = error  # an operation fails before its cleanup, for which only a regular end of the block waits
-    raise failure
-
-
-def abort_rebuild(session: Session, cluster: str, *, as_json: bool) -> int:
-    """Stop a cluster's rebuild, wait until its indices accept writes again, and return the exit code."""
-    client = session.get_client()
-    cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
-    client.post("clusters", cluster, "reindex", "abort")
-    print_notice("stopping the rebuild, and allowing writes again; a swap that was already sent is completed ...")
-    with session.run_cluster_tasks(cluster_id):  # without a server, nothing else would do that
-        deadline = Deadline(_ABORT_TIMEOUT_S, time.monotonic)
-        operation = client.get("clusters", cluster, "reindex")
-        while operation["status"] == "RUNNING" and not deadline.has_expired():
-            client.sleep(_POLL_INTERVAL_S)
-            operation = client.get("clusters", cluster, "reindex")
-    if as_json:
-        print_json(operation)
-    elif operation["status"] == "RUNNING":
-        print_notice(_UNFINISHED_CLEANUP)
-    else:
-        _print_results(operation, f"Stopped the rebuild of {cluster}.")
-    return int(operation["status"] == "RUNNING")
 
 
 def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None:
@@ -132,25 +84,6 @@ def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None
     names = plan["not_in_snapshot"]
     unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
     require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
-
-
-def _print_results(operation: api.OperationDocument, headline: str) -> None:
-    results = operation["results"]
-    output = OutputBuffer(make_stderr_console()).add_headline("ok", headline)
-    renamed = [result for result in results if result["new"] not in {None, result["index"]}]
-    for result in renamed:
-        output.text(f"{result['index']} is now {result['new']}", indent=2)
-    if renamed:
-        output.text(UPDATE_DELETION_JOBS)
-    if operation["snapshots"]:
-        output.add_blank_line().text("Snapshots from before the rebuild:")
-        for snapshot in operation["snapshots"]:
-            output.text(describe_snapshot_location(snapshot["name"], snapshot["repository"]), indent=2)
-        output.text(describe_snapshot_retention(operation["subject"]))
-    for result in results:
-        if result["warning"]:
-            output.add_headline("warn", f"{result['warning']}.")
-    output.print()
 
 
 def _print_reindex_plan(plan: api.ReindexPlanDocument, image: str, *, shows_renamed: bool) -> None:

@@ -2,40 +2,37 @@
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.commands.reindexing import abort_rebuild
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
-from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path, is_rebuilding
-from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
-from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
+from shardlift.cli.connection.lookups import find_upgrade_path
+from shardlift.cli.connection.session import get_api_client, get_cli_session
+from shardlift.cli.display.controls import (
+    follow_aborted_work,
+    follow_paused_approval,
+    show_controlled_work,
+    show_or_watch_work,
+)
 from shardlift.cli.display.interruption import clean_up_after_abort
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
+from shardlift.cli.display.started_task import fetch_task_status, show_or_run_new_task, show_started_task
 from shardlift.cli.display.status import print_cluster_status, warn_if_no_server
-from shardlift.cli.display.summary import add_next_steps, convert_facts_to_fields
 from shardlift.cli.display.task import add_task_summary, describe_task_policy, print_task, print_tasks
-from shardlift.cli.display.task_references import shorten_task_reference
-from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import (
     describe_pending_upgrade,
     follow_current_task,
-    follow_started_task,
     is_path_newer_than_task,
 )
 from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, parse_gate_options, read_window_options
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
-from shardlift.errors import NotFoundError, ShardliftError, UsageError
-from shardlift.messages.quoting import command
+from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.summary.phase import Phase
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -64,7 +61,7 @@ def list_(
         print_json(page)
         return
     for task in (candidate for candidate in page["tasks"] if candidate["interrupted"]):
-        add_task_summary(OutputBuffer(make_stdout_console()), task, _fetch_task_status(client, task)).print()
+        add_task_summary(OutputBuffer(make_stdout_console()), task, fetch_task_status(client, task)).print()
     print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
     for task in filter(_is_in_progress, page["tasks"]):
         warn_if_no_server(get_cli_session(context), task)
@@ -95,7 +92,7 @@ def show(
         print_cluster_status(client.get("clusters", task, "status"), everything=verbose)
         raise typer.Exit(error.exit_code) from None  # a script can still tell that there is no task
     later = path if path is not None and is_path_newer_than_task(path, task_info) else None
-    status = None if as_json else _fetch_task_status(client, task_info)
+    status = None if as_json else fetch_task_status(client, task_info)
     if as_json:
         is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
         print_json(task_info | {"pending_upgrade": later if is_pending else None})
@@ -110,16 +107,6 @@ def show(
 
 def _is_in_progress(task: api.TaskDocument) -> bool:
     return task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"])
-
-
-def _fetch_task_status(client: NativeApiClient, task: api.TaskDocument) -> api.Status | None:
-    """Fetch the task's status, or return None if the request fails.
-
-    Errors are suppressed because the command may already have changed the task, and must not appear to have failed.
-    """
-    with suppress(ShardliftError):
-        return client.get("tasks", task["task_id"], "status")
-    return None
 
 
 @app.command("watch")
@@ -154,10 +141,9 @@ def report(
 
 @app.command("pause")
 def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
-    """Pause a task before its next node. The current node is finished first."""
+    """Start no further node, hop, index or cluster of a group until a resume. The current one is finished first."""
     paused = get_api_client(context).post("tasks", task, "pause")
-    first = "Paused. Approval will not continue it until you resume it." * (paused["phase"] == Phase.APPROVAL)
-    _print_action_result(get_cli_session(context), paused, as_json=as_json, first=first, hint=False)
+    show_controlled_work(get_cli_session(context), paused, as_json=as_json, hint=False)
 
 
 @app.command("resume")
@@ -171,11 +157,9 @@ def resume(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Resume a paused task."""
-    started = get_api_client(context).post("tasks", task, "resume")
-    raise typer.Exit(
-        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Resumed.")
-    )
+    """Resume what `task pause` or a gate has paused."""
+    resumed = get_api_client(context).post("tasks", task, "resume")
+    raise typer.Exit(show_or_watch_work(get_cli_session(context), resumed, watch=watch, as_json=as_json))
 
 
 @app.command("approve")
@@ -183,6 +167,12 @@ def approve(
     context: typer.Context,
     task: TaskId,
     *,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Approve even without a fresh snapshot, or if the repository fails on the canary."
+        ),
+    ] = False,
     watch: Watch = False,
     _until: Until = None,
     _timeout: Timeout = None,
@@ -194,11 +184,13 @@ def approve(
     Approving an upgrade cannot be undone: afterwards, only a snapshot restores the old version. This does not prompt.
     """
     session = get_cli_session(context)
-    approved = get_api_client(context).post("tasks", task, "approve")
+    approved = get_api_client(context).post("tasks", task, "approve", body={"force": force})
     if approved["aborting"]:  # only the canary's exclusion is left to lift
         clean_up_after_abort(session, approved["cluster_id"])
         watch = False
-    raise typer.Exit(show_or_watch_task(session, approved, watch=watch, as_json=as_json, first="Approved."))
+    if approved["paused"] and approved["approval_pending"] and not watch:
+        raise typer.Exit(follow_paused_approval(session, approved, as_json=as_json))
+    raise typer.Exit(show_or_watch_work(session, approved, watch=watch, as_json=as_json))
 
 
 @app.command("reject")
@@ -219,7 +211,7 @@ def reject(
         since = rejected["revision"]
         outcome = follow_task(session, rejected["task_id"], can_prompt=not as_json, since=since, undoing=True)
         raise typer.Exit(outcome.report(as_json=as_json))
-    _print_action_result(session, rejected, as_json=as_json, first="Rejected.")
+    show_started_task(session, rejected, as_json=as_json, first="Rejected.").report(as_json=as_json)
 
 
 @app.command("policy")
@@ -234,7 +226,7 @@ def policy(
     no_canary: Annotated[bool, typer.Option("--no-canary", help="Approve the canary, now or in advance.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Change the gates and maintenance windows of a running task. Other policy settings are unchanged."""
+    """Change the gates and maintenance windows for the remaining nodes, hops and rebuilds of a cluster."""
     for named, cleared, option in ((gate, no_gates, "--no-gates"), (window, no_windows, "--no-windows")):
         if named and cleared:
             raise UsageError(
@@ -255,8 +247,7 @@ def policy(
         print_json(changed)
         return
     description = describe_task_policy(changed["policy"]) or "no canary, gate or maintenance window"
-    when = "starting with the next node" if changed["status"] == TaskStatus.RUNNING else "after its retry"
-    OutputBuffer(make_stdout_console()).add_headline("ok", f"The task uses this policy {when}: {description}.").print()
+    OutputBuffer(make_stdout_console()).add_headline("ok", f"{changed['message']}: {description}.").print()
 
 
 @app.command("retry")
@@ -271,14 +262,8 @@ def retry(
     as_json: AsJson = False,
 ) -> None:
     """Retry a failed task, starting at the failed sub-step. An upgrade that could not start is checked again."""
-    if find_pending_upgrade(get_api_client(context), task):
-        raise typer.Exit(
-            _control_pending_upgrade(get_cli_session(context), task, "resume", watch=watch, as_json=as_json)
-        )
-    started = get_api_client(context).post("tasks", task, "retry")
-    raise typer.Exit(
-        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Retried.")
-    )
+    retried = get_api_client(context).post("tasks", task, "retry")
+    raise typer.Exit(show_or_watch_work(get_cli_session(context), retried, watch=watch, as_json=as_json))
 
 
 @app.command("abort")
@@ -296,19 +281,8 @@ def abort(
 
     This rejects the unapproved canary of an upgrade, and cancels the later upgrades in its group.
     """
-    session = get_cli_session(context)
-    client = get_api_client(context)
-    if is_rebuilding(client, task):
-        raise typer.Exit(abort_rebuild(session, task, as_json=as_json))
-    if find_pending_upgrade(client, task):
-        raise typer.Exit(_control_pending_upgrade(session, task, "abort", watch=watch, as_json=as_json))
-    ending = client.post("tasks", task, "abort")
-    announce_canceled_upgrades(ending)
-    if (outcome := follow_abort(session, ending, watch=watch, as_json=as_json)) is not None:
-        raise typer.Exit(outcome.report(as_json=as_json))
-    _print_action_result(
-        session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else ""
-    )
+    aborted = get_api_client(context).post("tasks", task, "abort")
+    raise typer.Exit(follow_aborted_work(get_cli_session(context), aborted, watch=watch, as_json=as_json))
 
 
 @app.command("rollback")
@@ -337,82 +311,3 @@ def rollback(
 def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Delete the rollback data of a --downtime upgrade. After this, it can no longer be rolled back."""
     finalize_upgrade(get_cli_session(context), task, as_json=as_json)
-
-
-def _control_pending_upgrade(
-    session: Session, ref: str, action: Literal["abort", "resume"], *, watch: bool, as_json: bool
-) -> int:
-    """Abort or resume an upgrade that has no task yet, and return the exit code."""
-    client = session.get_client()
-    path = client.post("clusters", ref, "route", action)
-    announce_canceled_upgrades(path)
-    if action == "abort" and path["reindex"] and not path["hop"]:
-        with session.run_cluster_tasks(path["cluster_id"]):  # without a server, nothing else would allow writes again
-            print_notice("stopping any rebuild, and allowing writes again ...")
-    # The task may have started just before the abort.
-    is_running = path["status"] == UpgradePathStatus.RUNNING or path["hops"][0]["status"] == TaskStatus.RUNNING
-    if is_running and (session.must_follow(watch=watch) if action == "abort" else watch):
-        outcome = follow_current_task(session, ref, can_prompt=not as_json)
-        code = outcome.report(as_json=as_json)
-        return 0 if action == "abort" and not outcome.left_early else code
-    if as_json:
-        print_json(add_task_fields(path, None))
-    else:
-        print_upgrade_path(client, path, as_json=False)
-    if is_running:
-        print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
-    return 0
-
-
-def show_or_run_new_task(session: Session, task: api.TaskDocument, *, watch: bool, as_json: bool) -> int:
-    return show_or_watch_task(session, task, watch=session.must_follow(watch=watch), as_json=as_json)
-
-
-def show_or_watch_task(session: Session, task: api.TaskDocument, *, watch: bool, as_json: bool, first: str = "") -> int:
-    """Report that the task has started, or watch it until it ends. Return the exit code.
-
-    `first` is an opening sentence that names the action taken, such as "Resumed."
-    """
-    if watch:
-        outcome = follow_started_task(session, task, can_prompt=not as_json, since=task["revision"])
-    else:
-        outcome = show_started_task(session, task, as_json=as_json, first=first, new=not first)
-    return outcome.report(as_json=as_json)
-
-
-def _print_action_result(
-    session: Session, task: api.TaskDocument, *, as_json: bool, first: str = "", hint: bool = True
-) -> None:
-    show_started_task(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
-
-
-def show_started_task(
-    session: Session, task: api.TaskDocument, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
-) -> CommandResult:
-    """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
-    status = None if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
-    if as_json and status and status["interrupted"]:  # the response to a request does not know that nothing runs it
-        task = task | {"interrupted": True, "summary": status["summary"]}
-    if not as_json:
-        if not first and status and status["summary"]["state"] == "trouble":
-            first = "Accepted."  # the summary describes the problem and does not acknowledge the request
-        output = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
-        if new:
-            description = convert_facts_to_fields(status["facts"]).get("task") if status else None
-            output.add_fields(
-                {"task": description, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
-            )
-        if status and not (hint and status["interrupted"]):  # the hint shows the same command
-            add_next_steps(output, status["summary"], status)
-        output.print()
-    if hint and task["status"] == TaskStatus.RUNNING:
-        print_notice(
-            format_watch_hint(
-                session,
-                shorten_task_reference(
-                    command("shardlift task watch {}", task["task_id"]), task if as_json else status
-                ),
-                task["cluster_id"],
-            )
-        )
-    return CommandResult(0, task)

@@ -56,7 +56,7 @@ def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_js
 
 @app.command("resume")
 def resume(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Check immediately whether a waiting upgrade path can continue. Shardlift also checks every 30 seconds."""
+    """Resume a paused upgrade path, and check immediately whether a waiting one can continue."""
     client = get_api_client(context)
     path = client.post("clusters", cluster, "route", "resume")
     print_upgrade_path(client, path, as_json=as_json)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session, format_watch_hint
@@ -27,6 +26,7 @@ from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import print_json, print_notice
 from shardlift.cli.display.prompts import is_interactive
+from shardlift.cli.display.started_task import show_started_task
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch

@@ -18,31 +18,9 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocum
         return None
 
 
-def is_rebuilding(client: NativeApiClient, ref: str) -> bool:
-    """Return whether `ref` identifies a cluster that has a running rebuild, other than that of an upgrade path."""
-    try:
-        return client.get("clusters", ref, "reindex")["status"] == TaskStatus.RUNNING
-    except NotFoundError, UsageError:
-        return False
-
-
 def find_unfinished_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
     """Return the cluster's running upgrade path, unless its last hop has succeeded."""
     path = find_upgrade_path(client, ref)
     if path is None or path["status"] != UpgradePathStatus.RUNNING or path["hops"][-1]["status"] == TaskStatus.SUCCESS:
         return None
-    return path
-
-
-def find_pending_upgrade(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
-    """Return the running upgrade path of the cluster `ref`, if it has not started its first task yet.
-
-    An unfinished task, such as a restart, takes precedence.
-    """
-    path = find_upgrade_path(client, ref)
-    if path is None or path["status"] != UpgradePathStatus.RUNNING or path["hop"]:
-        return None
-    for task in client.get("clusters", path["cluster_id"], "tasks", limit=1)["tasks"]:
-        if task["status"] == TaskStatus.RUNNING or (task["status"] == TaskStatus.FAILED and not task["aborting"]):
-            return None
     return path

@@ -601,6 +601,29 @@ class ClusterLine(TypedDict):
     needs_nothing: bool
     now: NowDocument
 
+class ControlledRebuild(TypedDict):
+    canceled: list[str]
+    message: str
+    operation_id: str
+    action: str
+    subject: str
+    status: Literal["RUNNING", "SUCCESS", "FAILED"]
+    stage: str
+    done_bytes: int | None
+    total_bytes: int | None
+    done_documents: int | None
+    total_documents: int | None
+    results: list[RebuildResultDocument]
+    snapshots: list[RebuildSnapshotDocument]
+    done_queries: int | None
+    total_queries: int | None
+    cluster_id: str
+    begun_at: str
+    ended_at: str | None
+    error: dict[str, Any] | None
+    target: Literal["reindex"]
+    policy: PolicyDocument
+
 class DifferenceDocument(TypedDict):
     change: Literal[
         "start",
@@ -926,6 +949,8 @@ class UpgradePathDocument(TypedDict):
     strategy: str | None
     reindex: bool
     snapshot: bool
+    paused: bool
+    policy: PolicyDocument
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
@@ -945,6 +970,8 @@ class AbortedPathDocument(TypedDict):
     strategy: str | None
     reindex: bool
     snapshot: bool
+    paused: bool
+    policy: PolicyDocument
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
@@ -953,60 +980,6 @@ class AbortedPathDocument(TypedDict):
     hops: list[HopDocument]
     summary: SummaryDocument | None
     live: LiveDocument | None
-
-class AbortedTaskDocument(TypedDict):
-    canceled: list[str]
-    task_id: str
-    cluster_id: str
-    kind: str
-    undoes: str | None
-    automatic: bool
-    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
-    aborting: bool
-    image_id: str
-    strategy: str
-    created_at: str
-    ended_at: str | None
-    execute_times: int
-    revision: int
-    nodes_total: int
-    nodes_completed: int
-    current_nodes: list[str]
-    phase: str
-    away_nodes: dict[str, str]
-    bytes_moved: int
-    eta_s: int | None
-    eta_low_s: int | None
-    eta_high_s: int | None
-    waits: WaitDocument | None
-    blocked_by: str | None
-    paused: bool
-    at_rest: bool
-    approved: bool
-    approval_pending: bool
-    snapshot: bool
-    repository: str
-    warnings: list[str]
-    findings: list[FindingDocument]
-    stages: list[str]
-    stage_results: list[StageDocument]
-    ignored_rules: list[str]
-    has_unrotated_repositories: bool
-    broken: list[str]
-    rejected: bool
-    waiting_for: str | None
-    hold_until: str | None
-    queue_position: int | None
-    policy: PolicyDocument
-    fail_message: str | None
-    batches: list[list[str]]
-    steps: list[StepDocument]
-    summary: SummaryDocument | None
-    live: LiveDocument | None
-    interrupted: bool
-    cluster_name: str | None
-    undone_by: str | None
-    ref: str | None
 
 class ActivityList(TypedDict):
     activities: list[ActivityDocument]
@@ -1090,6 +1063,86 @@ ComparisonDocument = TypedDict(
         "notes": list[str],
     },
 )
+
+class ControlledPath(TypedDict):
+    canceled: list[str]
+    message: str
+    route_id: str
+    cluster_id: str
+    status: str
+    hop: int
+    hops_total: int
+    strategy: str | None
+    reindex: bool
+    snapshot: bool
+    paused: bool
+    policy: PolicyDocument
+    group_id: str | None
+    waits: WaitDocument | None
+    waiting_for: str | None
+    created_at: str
+    ended_at: str | None
+    hops: list[HopDocument]
+    summary: SummaryDocument | None
+    live: LiveDocument | None
+    target: Literal["route"]
+    cluster_name: str
+
+class ControlledTask(TypedDict):
+    canceled: list[str]
+    message: str
+    task_id: str
+    cluster_id: str
+    kind: str
+    undoes: str | None
+    automatic: bool
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"]
+    aborting: bool
+    image_id: str
+    strategy: str
+    created_at: str
+    ended_at: str | None
+    execute_times: int
+    revision: int
+    nodes_total: int
+    nodes_completed: int
+    current_nodes: list[str]
+    phase: str
+    away_nodes: dict[str, str]
+    bytes_moved: int
+    eta_s: int | None
+    eta_low_s: int | None
+    eta_high_s: int | None
+    waits: WaitDocument | None
+    blocked_by: str | None
+    paused: bool
+    at_rest: bool
+    approved: bool
+    approval_pending: bool
+    snapshot: bool
+    repository: str
+    warnings: list[str]
+    findings: list[FindingDocument]
+    stages: list[str]
+    stage_results: list[StageDocument]
+    ignored_rules: list[str]
+    has_unrotated_repositories: bool
+    broken: list[str]
+    rejected: bool
+    waiting_for: str | None
+    hold_until: str | None
+    queue_position: int | None
+    policy: PolicyDocument
+    fail_message: str | None
+    batches: list[list[str]]
+    steps: list[StepDocument]
+    summary: SummaryDocument | None
+    live: LiveDocument | None
+    interrupted: bool
+    cluster_name: str | None
+    undone_by: str | None
+    ref: str | None
+    target: Literal["task"]
 
 class DiagnosisDocument(TypedDict):
     ok: bool
@@ -1203,6 +1256,8 @@ class StartedPathDocument(TypedDict):
     strategy: str | None
     reindex: bool
     snapshot: bool
+    paused: bool
+    policy: PolicyDocument
     group_id: str | None
     waits: WaitDocument | None
     waiting_for: str | None
@@ -1309,6 +1364,8 @@ class CheckedClusterDocument(TypedDict):
     text: str
     ok: bool
     hops: list[HopReportDocument]
+
+type Controlled = ControlledTask | ControlledPath | ControlledRebuild
 
 class ExistingAnswer(TypedDict):
     cluster_id: str
@@ -1843,7 +1900,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> AbortedTaskDocument: ...
+    ) -> Controlled: ...
     @overload
     def __call__(
         self,
@@ -1854,7 +1911,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> ControlledTask: ...
     @overload
     def __call__(
         self,
@@ -1888,7 +1945,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> Controlled: ...
     @overload
     def __call__(
         self,
@@ -1910,7 +1967,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> Controlled: ...
     @overload
     def __call__(
         self,
@@ -1921,7 +1978,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> Controlled: ...
     @overload
     def __call__(
         self,
@@ -1981,7 +2038,7 @@ class Patch(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> Controlled: ...
 
 class Delete(Protocol):
     @overload

@@ -5,7 +5,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 from shardlift.cli.connection.client import NativeApiClient
-from shardlift.cli.connection.lookups import find_pending_upgrade
+from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.hangup import HangupHandler
 from shardlift.cli.display.outcome import CommandResult
@@ -132,7 +132,7 @@ def _describe_interrupted_state(
             tasks = _fetch_latest_task(session.get_client(), cluster_id)
             names = [name for task in tasks for name in _list_possibly_down_nodes(task)]
             if not any(task["status"] == TaskStatus.RUNNING for task in tasks):
-                if path := find_pending_upgrade(session.get_client(), cluster_id):
+                if (path := find_unfinished_path(session.get_client(), cluster_id)) and not path["hop"]:
                     return advise(
                         "the upgrade is pending, and no node was changed{}. To continue, run `{}`. To abort, run `{}`",
                         ", but an index may be read-only" if path["reindex"] else "",

@@ -15,7 +15,7 @@ from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time,
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.scripts import is_script
-from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
+from shardlift.model import StepStatus, SubStep, TaskKind, TaskStatus, Wait, WaitAction, WaitKind
 from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.data import ActionKind
 from shardlift.summary.phase import Phase
@@ -85,6 +85,8 @@ class TaskView:
             snapshot = f"{SNAPSHOT_KEY} to take a snapshot, " if self.offers_snapshot else ""
             return f"{self.confirmation_reason}. Press y again to approve, {snapshot}or any other key to go back."
         decision = _PROMPTS["".join(self.key_bindings)]
+        if "y" in self.key_bindings and self.tracker.task["kind"] == TaskKind.UPGRADING:
+            decision += " Approval cannot be undone."
         return f"{decision} {_SNAPSHOT_PROMPT}".lstrip() if self.offers_snapshot else decision
 
     def draw(self, output: OutputBuffer) -> None:

@@ -242,10 +242,11 @@ class _Watcher:
             rejects = action is WaitAction.REJECT
             if rejects:  # may require a download
                 print_notice("Checking the cluster and preparing the old version for the canary ...")
+            post, task_id = self._client.post, tracker.task["task_id"]
             try:
-                tracker.update(self._client.post("tasks", tracker.task["task_id"], "reject" if rejects else "approve"))
+                tracker.update(post("tasks", task_id, "reject") if rejects else post("tasks", task_id, "approve"))
             except ShardliftError as error:  # another user may have just ended the task
-                remedy = f"; {error.remedy}" if rejects and error.remedy else ""
+                remedy = f"; {error.remedy}" if error.remedy else ""
                 print_notice(f"not {'rejected' if rejects else 'approved'}: {error.message}{remedy}")
                 tracker.wait_for_change(self._client, rest=False, wait_s=0)
 

@@ -67,7 +67,6 @@ def follow_upgrade_path(
         cluster_id = path["cluster_id"]
         if path["hops_total"] > 1:
             watch_command = format_path_watch_command(path, ref)
-            abort_command = f"{command('shardlift route abort {}', ref)}; {watch_command}"
         if (
             path["status"] == UpgradePathStatus.RUNNING
             and not session.has_server()
@@ -134,9 +133,10 @@ def _follow_upgrade_path_tasks(
     return path
 
 
-def _is_next_hop_pending(path: api.UpgradePathDocument, shown: int) -> bool:
-    """Return whether the upgrade path is between two hops and can continue without an operator."""
-    needs_operator = get_wait_kind(path) in OPERATOR_WAITS
+def _is_next_hop_pending(session: Session, path: api.UpgradePathDocument, shown: int) -> bool:
+    """Return whether the upgrade path is between two hops, and worth waiting for. A watch outlasts a pause."""
+    kind = get_wait_kind(path)
+    needs_operator = session.until_operator if kind == WaitKind.PAUSE else kind in OPERATOR_WAITS
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not needs_operator
 
 
@@ -145,7 +145,8 @@ def _request_new_check(client: NativeApiClient, path: api.UpgradePathDocument) -
     if (next_check := _get_next_check_time(path)) is None or _is_recheck_due(path):
         return path
     try:
-        return client.post("clusters", path["cluster_id"], "route", "resume")
+        client.post("tasks", path["route_id"], "retry")
+        return client.get("clusters", path["cluster_id"], "route")
     except ShardliftError:  # a read-only key, or the path has just ended
         print_notice(f"showing the result of an earlier check; the next one is at {format_timestamp(next_check)}")
         return path
@@ -176,7 +177,7 @@ def _wait_for_recheck(client: NativeApiClient, path: api.UpgradePathDocument) ->
 def _wait_for_next_upgrade_task(session: Session, path: api.UpgradePathDocument, shown: int) -> api.UpgradePathDocument:
     client = session.get_client()
     path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
-    if not _is_next_hop_pending(path, shown):
+    if not _is_next_hop_pending(session, path, shown):
         return path
     summarized: api.UpgradePathDocument | None = None
     last_reason = None
@@ -184,7 +185,7 @@ def _wait_for_next_upgrade_task(session: Session, path: api.UpgradePathDocument,
     redraws = can_redraw()
     changed_s = logged_s = time.monotonic()
     with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized, changed_s)) if redraws else nullcontext():
-        while _is_next_hop_pending(path, shown):
+        while _is_next_hop_pending(session, path, shown):
             announce_stages(session, path["waits"]["evidence"].get(STAGES, ()) if path["waits"] else ())
             if changed := path["waiting_for"] != last_reason:
                 last_reason, changed_s = path["waiting_for"], time.monotonic()
@@ -209,9 +210,7 @@ def _is_working(path: api.UpgradePathDocument) -> bool:
     wait = path["waits"]
     if wait is None:
         return False
-    return (
-        wait["kind"] in {WaitKind.PREPARE, WaitKind.SNAPSHOT, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
-    )
+    return wait["kind"] in {WaitKind.PREPARE, WaitKind.SNAPSHOT, WaitKind.OTHER}
 
 
 def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument | None, since_s: float) -> None:

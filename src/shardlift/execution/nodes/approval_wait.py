@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from shardlift.engine.parsers import infer_engine
 from shardlift.errors import EngineError
-from shardlift.execution.context import AbortedError, RejectedError, StepContext, SuspendedError
+from shardlift.execution.context import AbortedError, RejectedError, StepContext, StepFailedError, SuspendedError
 from shardlift.execution.nodes.approval_snapshot import ApprovalSnapshot
 from shardlift.execution.shards.canary_shards import CanaryShards
 from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
@@ -45,6 +45,7 @@ async def wait_for_approval(
 
     The snapshots that operators request are taken here. An approval takes effect once they have ended, or after
     `drain_timeout_s`. If the task's snapshot is no longer fresh, the approval is pending until a new one is complete.
+    A pause stops only the wait for a decision: an approved canary is finished like any other current node.
 
     `earlier`: the evidence so far.
     `verify`: checks each process of the canary against the plan.
@@ -86,36 +87,40 @@ class _ApprovalWait:
             pending_s = pending_s if control.approved else ctx.clock.elapsed_s()
             has_waited = snapshot is None or ctx.clock.elapsed_s() - pending_s > ctx.settings.drain_timeout_s
             if (control.approved and has_waited) or control.aborting:
-                if control.approved and not await self._can_approve():
+                if control.approved and not await self._can_approve(control):
                     await ctx.snapshots.journal.defer_approval(ctx.task_id)
                     continue
                 await requested.finish(ctx.task_id)
                 return
             wait = await self._observe()
             await self._report(_add_snapshot(wait, snapshot, is_approved=control.approved) if snapshot else wait)
-            if control.paused:  # only now, so that a paused task knows whether its canary can be rejected
+            if (
+                control.paused and not control.approved
+            ):  # only now, so that a paused task knows whether its canary can be rejected
                 raise SuspendedError(make_pause_wait(ctx.task_id))
 
-    async def _can_approve(self) -> bool:
-        if await self._snapshot.can_approve(has_shards=bool(self._shards.held)):
+    async def _can_approve(self, control: TaskControlState) -> bool:
+        if await self._snapshot.can_approve(has_shards=bool(self._shards.held), is_forced=control.approval_forced):
             return True
         # After a crash, the approval may have taken effect already.
         return any(copy.node == self._ctx.node.name for copy in await self._ctx.engine.fetch_shards())
 
     async def _settle_pending_approval(self) -> None:
-        """Let the approval take effect after a new snapshot. If that fails, wait for a second approval."""
-        if await self._snapshot.take(self._report_snapshot):
-            await self._ctx.snapshots.journal.confirm_approval(self._ctx.task_id)
-        else:
-            await self._report(await self._observe())  # first, so that the next approval accepts the older snapshot
-            await self._ctx.snapshots.journal.withdraw_approval(self._ctx.task_id)
+        """Let the approval take effect after a new snapshot. If that is impossible, withdraw it unless it is forced."""
+        ctx, journal = self._ctx, self._ctx.snapshots.journal
+        problem = await self._snapshot.prepare(self._report_snapshot)
+        control = await _load_control(ctx)
+        if not problem or control.approval_forced:
+            return await journal.confirm_approval(ctx.task_id)
+        if control.aborting:  # the operator wants to keep the canary, so it is held instead of rejected
+            raise StepFailedError(f"the approval could not take effect: {problem}", remedy="decide on the canary again")
+        await self._report(await self._observe())  # first, so that the next approval finds the reason
+        return await journal.withdraw_approval(ctx.task_id)
 
     async def _report_snapshot(self, wait: Wait) -> None:
-        control = await _load_control(self._ctx)
+        await _load_control(self._ctx)
         evidence = {**(await self._observe()).evidence, **wait.evidence}
         await self._report(Wait(wait.kind, f"{wait.reason}, before the approval takes effect", evidence))
-        if control.paused:
-            raise SuspendedError(make_pause_wait(self._ctx.task_id))
 
     async def _observe(self) -> Wait:
         """Keep the canary apart, read its state if that is due, and describe the wait for approval."""
@@ -161,7 +166,7 @@ async def _load_control(ctx: StepContext) -> TaskControlState:
     control = await ctx.control()
     if control.rejected:
         raise RejectedError("an operator rejected the canary")
-    if control.aborting and not (control.approved or ctx.is_restart or ctx.plan.spare):
+    if control.aborting and not (control.approved or control.approval_pending or ctx.is_restart or ctx.plan.spare):
         raise AbortedError("an operator aborted the task")
     return control
 

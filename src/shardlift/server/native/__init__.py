@@ -4,8 +4,8 @@
 ROUTE_MODULES = tuple(
     f"{__name__}.{name}"
     for name in (
-        "status", "tasks", "upgrades", "upgrade_paths", "images", "clusters", "operations", "existing", "moves",
-        "reindexing", "snapshots", "projects", "keys", "sign_in_links", "nodes", "events", "groups", "reports",
-        "rollback", "comparisons", "diagnoses",
+        "status", "tasks", "upgrades", "upgrade_paths", "images", "clusters", "operations", "controls", "existing",
+        "moves", "reindexing", "snapshots", "projects", "keys", "sign_in_links", "nodes", "events", "groups",
+        "reports", "rollback", "comparisons", "diagnoses",
     )
 )  # fmt: skip

@@ -1,5 +1,6 @@
 """FastAPI dependencies that resolve the native API caller and the clusters and tasks they can access."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Annotated, cast
 
@@ -97,37 +98,24 @@ TaskRef = Annotated[str, Path(description="Task ID or its prefix, or a cluster n
 
 async def resolve_caller_task(task_id: TaskRef, caller: CallerDep) -> Task:
     """Look up a task for the caller. A cluster name resolves to its running task, or else its latest one."""
-    return await _resolve_task(task_id, caller, unfinished=False)
-
-
-async def resolve_unfinished_task(task_id: TaskRef, caller: CallerDep) -> Task:
-    """Look up a task for the caller. A cluster name can also resolve to an older, resumable failed task."""
-    return await _resolve_task(task_id, caller, unfinished=True)
-
-
-async def resolve_task_to_abort(task_id: TaskRef, caller: CallerDep) -> Task:
-    """Look up a task to abort. A cluster name never resolves to the rejection that an earlier abort has started."""
-    task = await _resolve_task(task_id, caller, unfinished=True)
-    if task.plan.follows_abort and task.plan.undoes and not is_id_prefix(task_id, task.id):
-        return await caller.service.load_task(task.plan.undoes)
-    return task
+    return await look_up_reference(task_id, caller, lambda: caller.service.resolve_task(task_id, caller.scope))
 
 
 async def resolve_canary_task(task_id: TaskRef, caller: CallerDep) -> Task:
     """Look up a task to approve or reject. The name of an idle cluster resolves to the upgrade of its held canary."""
-    task = await _resolve_task(task_id, caller, unfinished=False)
+    task = await resolve_caller_task(task_id, caller)
     if task.status is TaskStatus.RUNNING or is_id_prefix(task_id, task.id):
         return task
     held = (await caller.service.load_cluster(task.cluster_id)).held_canary
     return task if held is None else await caller.service.load_task(held.task_id)
 
 
-async def _resolve_task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
-    """Look up a task by reference. Tenants get the same 404 for missing and other projects' tasks."""
+async def look_up_reference[T](ref: str, caller: Caller, request: Callable[[], Awaitable[T]]) -> T:
+    """Send a request that resolves a task reference. Tenants get the same 404 for missing and other projects' tasks."""
     hint = ""
     try:
         if is_valid_ref(ref):
-            return await caller.service.resolve_task(ref, caller.scope, unfinished=unfinished)
+            return await request()
     except NotFoundError:
         if caller.level >= AccessLevel.ADMINISTRATOR:
             raise
@@ -143,8 +131,6 @@ async def get_task_ref(caller: Caller, task: Task, cluster_name: str) -> str:
 ClusterDep = Annotated[ClusterCaller, Depends(resolve_caller_cluster)]
 CheckClusterDep = Annotated[ClusterCaller, Depends(resolve_cluster_for_check)]
 TaskDep = Annotated[Task, Depends(resolve_caller_task)]
-UnfinishedTaskDep = Annotated[Task, Depends(resolve_unfinished_task)]
-AbortTaskDep = Annotated[Task, Depends(resolve_task_to_abort)]
 CanaryTaskDep = Annotated[Task, Depends(resolve_canary_task)]
 
 

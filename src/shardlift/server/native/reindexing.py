@@ -4,6 +4,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from shardlift.access.permissions import authorize_as
+from shardlift.model.requests import Control
 from shardlift.reindex.service import ReindexService
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import LenientBool
@@ -13,6 +14,7 @@ from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
 from shardlift.server.native.schemas.requests import IndexNames, RepositoryName
+from shardlift.service.service import Service
 from shardlift.service.tasks.rebuilds import Rebuilds
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
@@ -97,7 +99,9 @@ async def show_reindex(caller: ClusterDep) -> OperationDocument:
 
 
 @router.post("/abort", summary="Stops the running rebuild", status_code=202)
-@authorize_as(Rebuilds.abort)
+@authorize_as(Service.control)
 async def abort_reindex(caller: ClusterDep) -> OperationDocument:
     """Stop the rebuild. It ends once its indices accept writes again. Those that are already rebuilt stay so."""
-    return OperationDocument.model_validate(await caller.service.rebuilds.abort(caller.cluster))
+    service = caller.service
+    await service.control(Control.ABORT, (await service.rebuilds.load_running(caller.cluster)).id)
+    return OperationDocument.model_validate(await service.rebuilds.show_latest(caller.cluster))

@@ -6,34 +6,23 @@ from fastapi import APIRouter, Query, Request
 from pydantic import Field
 
 from shardlift.access.permissions import Permission, authorize_as
-from shardlift.model import Cluster, ClusterStatus, Task, TaskKind, TaskStatus
-from shardlift.model.requests import PolicyChange, UpgradeRequest
+from shardlift.model import Cluster, ClusterStatus, TaskKind, TaskStatus
+from shardlift.model.requests import UpgradeRequest
 from shardlift.polling.database_changes import SignedOutError
-from shardlift.server.auth.callers import Caller
-from shardlift.server.bodies import parse_native_body
-from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.long_requests import get_stream_limiter, run_until_disconnect
 from shardlift.server.names import UPGRADE_TYPES, IntegerValidator
 from shardlift.server.native.access import (
-    AbortTaskDep,
     CallerDep,
-    CanaryTaskDep,
     ClusterDep,
     Limit,
     Start,
     TaskDep,
-    UnfinishedTaskDep,
     get_task_ref,
 )
 from shardlift.server.native.owner_secrets import reveal_hook_command, reveal_task_secrets
 from shardlift.server.native.schemas.base import ImageDocument, ImagePage, ImageRef, UpgradeType
 from shardlift.server.native.schemas.clusters import ClusterDocument, ClusterPage
-from shardlift.server.native.schemas.requests import (
-    AbortResponse,
-    PolicyChangeBody,
-    dump_gates,
-)
 from shardlift.server.native.schemas.tasks import ActivityList, ListedTask, TaskDocument, TaskPage
 from shardlift.server.native.summaries import (
     build_cluster_summary_document,
@@ -51,10 +40,6 @@ _MAX_AGE_S = 1.0
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
-
-
-class AbortedTaskDocument(TaskDocument, AbortResponse):
-    """A task that has just been aborted."""
 
 
 @router.get("/clusters", summary="The project's clusters")
@@ -196,7 +181,7 @@ async def show_task(
     if changed_only and after_revision is not None:
         document = TaskDocument.from_task_changes(task, after_revision, caller.clock.now())
     else:
-        document = _serialize_task(caller, task)
+        document = TaskDocument.from_task(task, caller.clock.now())
     if state is not None:
         document.cluster_name, document.live = state.cluster.name, build_live_status_document(state)
         document.summary = await build_task_summary_document(caller.service, state)
@@ -204,83 +189,3 @@ async def show_task(
         document.undone_by = None if state.undone_by is None else state.undone_by.id
         document.ref = await get_task_ref(caller, task, document.cluster_name)
     return await reveal_task_secrets(caller.service, task, document)
-
-
-@router.post("/tasks/{task_id}/retry", summary="Retries a failed task")
-@authorize_as(Service.retry)
-async def retry(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """Retry a failed task, starting at the first sub-step that has not succeeded."""
-    return _serialize_task(caller, await caller.service.retry(task.id, caller.scope))
-
-
-@router.post("/tasks/{task_id}/pause", summary="Pauses a task")
-@authorize_as(Service.pause)
-async def pause(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """Pause a task. It finishes its current nodes, then waits until it is resumed."""
-    return _serialize_task(caller, await caller.service.pause(task.id, caller.scope))
-
-
-@router.post("/tasks/{task_id}/resume", summary="Resumes a paused task")
-@authorize_as(Service.resume)
-async def resume(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """Resume a paused task. Its maintenance windows and gates still apply."""
-    return _serialize_task(caller, await caller.service.resume(task.id, caller.scope))
-
-
-@router.post("/tasks/{task_id}/approve", summary="Approves a task's canary")
-@authorize_as(Service.approve)
-async def approve(caller: CallerDep, task: CanaryTaskDep) -> TaskDocument:
-    """Approve a task's canary.
-
-    The canary starts receiving shards, and the task continues with the other nodes. You can approve the canary before
-    the task starts waiting for approval. If the upgrade has ended, this only lifts the canary's allocation exclusion.
-    """
-    return _serialize_task(caller, await caller.service.approve(task.id, caller.scope))
-
-
-@router.post("/tasks/{task_id}/reject", summary="Rejects a task's canary")
-@authorize_as(Service.reject)
-async def reject(caller: CallerDep, task: CanaryTaskDep) -> TaskDocument:
-    """Reject a task's canary, and revert it to the old version.
-
-    The response is sent once the old version is available on the canary's host. The upgrade task then ends as FAILED,
-    and a REJECTING task starts. The upgrade task's `undone_by` field contains the ID of the new task. You can also
-    reject the canary of an upgrade that has failed or was aborted.
-    """
-    return _serialize_task(caller, await caller.service.reject(task.id, caller.scope))
-
-
-@router.patch(
-    "/tasks/{task_id}/policy", summary="Changes a task's policy", openapi_extra=build_body_spec(PolicyChangeBody)
-)
-@authorize_as(Service.set_policy)
-async def change_policy(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """Change a task's policy.
-
-    A RUNNING task applies the new policy starting with the next node. A FAILED task applies it when the task is
-    retried.
-    """
-    body = parse_native_body(PolicyChangeBody, caller.body)
-    gates = None if body.gates is None else dump_gates(body.gates)
-    change = PolicyChange(body.canary, gates, body.windows)
-    return _serialize_task(caller, await caller.service.set_policy(task.id, change, caller.scope))
-
-
-@router.post("/tasks/{task_id}/abort", summary="Aborts a task")
-@authorize_as(Service.abort)
-async def abort(caller: CallerDep, task: AbortTaskDep) -> AbortedTaskDocument:
-    """Abort a task at the next safe point, and cancel the later upgrades in its group.
-
-    Shardlift restores the settings that it has changed. The unapproved canary of an upgrade is rejected. If that is
-    impossible now, the canary stays excluded from shard allocation.
-    """
-    service = caller.service
-    document = AbortedTaskDocument.from_task(await service.abort(task.id, caller.scope), caller.clock.now())
-    for path in await service.upgrade_paths.list_for_cluster(await service.load_cluster(task.cluster_id)):
-        if path.find_hop_number(task.id):
-            document.canceled = list(await service.upgrade_paths.list_later_clusters(path))
-    return document
-
-
-def _serialize_task(caller: Caller, task: Task) -> TaskDocument:
-    return TaskDocument.from_task(task, caller.clock.now())

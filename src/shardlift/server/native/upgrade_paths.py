@@ -7,7 +7,7 @@ from pydantic import Field
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import UpgradePath
-from shardlift.model.requests import UpgradeKind
+from shardlift.model.requests import Control, UpgradeKind
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
@@ -18,7 +18,6 @@ from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.summaries import build_live_status_document, build_path_summary_document
 from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
-from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import check_loader, state_loader
 from shardlift.summary.recovery_options import list_snapshot_warnings
@@ -79,7 +78,7 @@ async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     service = caller.service
     body = parse_native_body(UpgradePathBody, caller.body)
     started = await service.upgrades.start(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
-    document = await _build_document(
+    document = await build_path_document(
         StartedPathDocument, service, await service.upgrade_paths.load_latest(caller.cluster)
     )
     document.findings = [FindingDocument.model_validate(warning) for warning in started.warnings]
@@ -87,29 +86,31 @@ async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     return document
 
 
-@router.post("/resume", summary="Tries the next hop now")
-@authorize_as(UpgradePaths.resume)
+@router.post("/resume", summary="Resumes a path, or tries its next hop now")
+@authorize_as(Service.control)
 async def resume_route(caller: ClusterDep) -> UpgradePathDocument:
-    """Retry the next hop of a waiting upgrade path immediately. Otherwise Shardlift retries every 30 seconds."""
-    return await build_upgrade_path_document(caller.service, await caller.service.upgrade_paths.resume(caller.cluster))
+    """End a pause, and retry the next hop of a waiting upgrade path immediately instead of within 30 seconds."""
+    service, paths = caller.service, caller.service.upgrade_paths
+    await service.control(Control.RESUME, (await paths.load_latest(caller.cluster)).id)
+    return await build_upgrade_path_document(service, await paths.load_latest(caller.cluster))
 
 
 @router.post("/abort", summary="Aborts an upgrade path")
-@authorize_as(UpgradePaths.abort)
+@authorize_as(Service.control)
 async def abort_route(caller: ClusterDep) -> AbortedPathDocument:
     """Abort an upgrade path and its current task. No further hops start, and no later upgrades in its group."""
-    paths = caller.service.upgrade_paths
-    path = await paths.abort(caller.cluster)
-    document = await _build_document(AbortedPathDocument, caller.service, path)
-    document.canceled = list(await paths.list_later_clusters(path))
+    service, paths = caller.service, caller.service.upgrade_paths
+    result = await service.control(Control.ABORT, (await paths.load_latest(caller.cluster)).id)
+    document = await build_path_document(AbortedPathDocument, service, await paths.load_latest(caller.cluster))
+    document.canceled = list(result.canceled)
     return document
 
 
 async def build_upgrade_path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:
-    return await _build_document(UpgradePathDocument, service, upgrade_path)
+    return await build_path_document(UpgradePathDocument, service, upgrade_path)
 
 
-async def _build_document[Document: UpgradePathDocument](
+async def build_path_document[Document: UpgradePathDocument](
     document: type[Document], service: Service, upgrade_path: UpgradePath
 ) -> Document:
     images = {image.id: image for image in service.backend.list_images()}

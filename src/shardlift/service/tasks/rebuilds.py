@@ -1,27 +1,24 @@
-"""Queries and control of started index rebuilds. `reindex/service.py` starts them."""
+"""Queries of started index rebuilds. `reindex/service.py` starts them."""
 
 from dataclasses import dataclass, replace
 
-from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
-from shardlift.operations import Operation, convert_job_to_operation, load_job_operation
+from shardlift.operations import Operation, load_job_operation
 from shardlift.store.database import Database
 from shardlift.store.jobs import JobStore
-from shardlift.timing.clock import Clock
 
 
 @deny_by_default
 @dataclass(frozen=True)
 class Rebuilds:
-    """The service that shows and stops rebuilds."""
+    """The service that shows rebuilds."""
 
     _database: Database
     _jobs: JobStore
-    _clock: Clock
 
     @needs_permission(Permission.SEE)
     async def find_latest(self, cluster: Cluster) -> Job | None:
@@ -67,14 +64,12 @@ class Rebuilds:
         """Return the running rebuilds by cluster ID, including those that are being stopped."""
         return {job.cluster_id: job for job in reversed(await self._jobs.list_running_rebuilds())}
 
-    @needs_permission(Permission.RUN_TASKS)
-    async def abort(self, cluster: Cluster) -> Operation:
-        """Stop the running rebuild, without waiting for its cleanup. Raises RefusedError if there is none."""
-        set_audit_action("operation.abort", project_id=cluster.project_id, cluster_id=cluster.id)
+    @needs_permission(Permission.SEE)
+    async def load_running(self, cluster: Cluster) -> Job:
+        """Return the running rebuild. Raises RefusedError if there is none."""
         if (job := await self.find_latest(cluster)) is None or job.status is not JobStatus.RUNNING:
             raise RefusedError(
                 f"no rebuild is running on cluster {cluster.name}",
                 remedy=advise("`shardlift status {}` shows what you can do next", cluster.name),
             )
-        await self._jobs.abort(job.id, self._clock.now())
-        return convert_job_to_operation(job, cluster.name)
+        return job

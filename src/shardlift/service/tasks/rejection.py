@@ -1,7 +1,6 @@
 """Requests to reject a canary, while its upgrade waits or after it has ended. The runner then reverts the node."""
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -12,9 +11,9 @@ from shardlift.execution.rejection.obstacles import make_rejection_error, prepar
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, NodePlan, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.planning.rejection import build_rejection_task, describe_rejection
-from shardlift.service.tasks.control import advise_next_step, is_canary_held, require_task_in_progress
+from shardlift.service.tasks.refusals import advise_next_step, is_canary_held, require_task_in_progress
 from shardlift.store.cluster_status import require_not_busy
-from shardlift.store.rejection import reject_held_canary, reopen_rejection, request_rejection
+from shardlift.store.rejection import record_rejection_problem, reject_held_canary, reopen_rejection, request_rejection
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -50,16 +49,20 @@ class RejectionService:
         return None
 
     async def reject_after_abort(self, task: Task) -> None:
-        """Reject the canary of a failed upgrade that was just aborted, if it has run the new version.
+        """Reject the canary of a failed upgrade that was just aborted, if it may have run the new version.
 
-        If that is impossible now, it stays held. The runner makes the same decision for a running upgrade.
+        If that is impossible now, it stays held, and the task says why. The runner does the same for a running one.
         """
-        cluster, canary = await self._store.load_cluster(task.cluster_id), task.plan.canary
-        if canary is None or task.rejected or not is_canary_held(cluster, task):
+        cluster = await self._store.load_cluster(task.cluster_id)
+        if task.rejected or not is_canary_held(cluster, task):
             return
-        if task.get_node_steps(canary.name)[SubStep.NODE_START].status is StepStatus.SUCCESS:
-            with suppress(RefusedError, BusyError, EngineError):
-                await self._reject_held_canary(cluster, task, follows_abort=True)
+        try:
+            await self._reject_held_canary(cluster, await self._store.load_task(task.id), follows_abort=True)
+        except (RefusedError, BusyError, EngineError) as error:
+            problem = (
+                error.message if isinstance(error, RefusedError) else f"the canary cannot be rejected: {error.message}"
+            )
+            await record_rejection_problem(self._store.database, task.id, problem)
 
     async def _reject_held_canary(self, cluster: Cluster, task: Task, *, follows_abort: bool) -> None:
         canary, held = task.plan.canary, cluster.held_canary

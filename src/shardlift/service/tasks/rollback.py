@@ -167,7 +167,7 @@ class RollbackService:
         jobs = JobStore(self._store.database)
         with report_completed(_FINALIZED):
             for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
-                await jobs.resume(path.id)
+                await jobs.recheck(path.id)
         return FinalizeResult(rollback_data, leftovers)
 
     async def _authorize_finalize(self, cluster: Cluster, rollback_data: RollbackData) -> None:

@@ -1,6 +1,6 @@
-"""Queries and control of started upgrade paths. `upgrades.py` starts them, and `jobs/hop_stages.py` runs their hops."""
+"""Queries of started upgrade paths. `upgrades.py` starts them, and `jobs/hop_stages.py` runs their hops."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import dropwhile
 
@@ -8,8 +8,9 @@ from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, Task, UpgradePath, UpgradePathStatus
+from shardlift.model import Cluster, UpgradePath, UpgradePathStatus
 from shardlift.model.job import Job, JobKind
+from shardlift.model.requests import UpgradeRequest
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
@@ -18,22 +19,29 @@ from shardlift.timing.clock import Clock
 @deny_by_default
 @dataclass(frozen=True)
 class UpgradePaths:
-    """The service that lists and controls started upgrade paths."""
+    """The service that lists started upgrade paths, and allows their rebuilds."""
 
     _store: Store
     _jobs: JobStore
     _clock: Clock
-    _abort_task: Callable[[Task], Awaitable[None]]
 
     @needs_permission(Permission.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster, confirmed: Sequence[str] | None = None) -> None:
-        """Allow the running upgrade path to rebuild the confirmed indices, or any if that is None, and resume it."""
+        """Allow the running upgrade path to rebuild the confirmed indices, or any if that is None."""
         set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-        job = await self._jobs.get((await self._load_running_upgrade_path(cluster)).id)
-        assert job is not None, "a running job is not deleted"
-        earlier = job.request.confirmed_indices if job.request.reindex else ()
-        indices = None if earlier is None or confirmed is None else tuple(dict.fromkeys((*earlier, *confirmed)))
-        await self._jobs.resume(job.id, replace(job.request, reindex=True, confirmed_indices=indices))
+        path = await self.load_latest(cluster)
+        if path.status is not UpgradePathStatus.RUNNING:
+            raise RefusedError(
+                f"the upgrade path of cluster {cluster.name} has ended: {path.status}",
+                remedy=advise("`shardlift status {}` shows what you can do next", cluster.name),
+            )
+
+        def allow(request: UpgradeRequest) -> UpgradeRequest:
+            earlier = request.confirmed_indices if request.reindex else ()
+            indices = None if earlier is None or confirmed is None else tuple(dict.fromkeys((*earlier, *confirmed)))
+            return replace(request, reindex=True, confirmed_indices=indices)
+
+        await self._jobs.change_request(path.id, allow)
 
     @needs_permission(Permission.SEE)
     async def list_running(self) -> dict[str, UpgradePath]:
@@ -73,38 +81,3 @@ class UpgradePaths:
         requested = await self._jobs.list_for_cluster(path.cluster_id, JobKind.REINDEX)
         jobs = [job for job in reversed(requested) if path.created_at <= job.created_at <= until]
         return [*jobs, *filter(None, [await self._jobs.get(path.id)])]
-
-    @needs_permission(Permission.RUN_TASKS)
-    async def resume(self, cluster: Cluster) -> UpgradePath:
-        """Try to start the next hop immediately, instead of 30 seconds after the last attempt."""
-        set_audit_action("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._load_running_upgrade_path(cluster)).id)
-        return await self.load_latest(cluster)
-
-    @needs_permission(Permission.RUN_TASKS)
-    async def abort(self, cluster: Cluster) -> UpgradePath:
-        """Abort the upgrade path, the task of its current hop, and the later upgrades in its group."""
-        set_audit_action("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
-        upgrade_path = await self.load_latest(cluster)
-        if not await self._has_unfinished_task(upgrade_path):  # a crash can end an abort between its two steps
-            upgrade_path = await self._load_running_upgrade_path(cluster)
-        await self._jobs.abort(upgrade_path.id, self._clock.now())
-        # Reload the job: a hop may have started just before the abort. None can start after it.
-        job = await self._jobs.get(upgrade_path.id)
-        task = None if job is None or job.task_id is None else await self._store.load_task(job.task_id)
-        if task is not None and task.can_continue and not task.aborting:
-            await self._abort_task(task)
-        return await self.load_latest(cluster)
-
-    async def _has_unfinished_task(self, path: UpgradePath) -> bool:
-        task = None if path.task_id is None else await self._store.load_task(path.task_id)
-        return task is not None and task.can_continue and not task.aborting
-
-    async def _load_running_upgrade_path(self, cluster: Cluster) -> UpgradePath:
-        upgrade_path = await self.load_latest(cluster)
-        if upgrade_path.status is not UpgradePathStatus.RUNNING:
-            raise RefusedError(
-                f"the upgrade path of cluster {cluster.name} has ended: {upgrade_path.status}",
-                remedy=advise("`shardlift status {}` shows what you can do next", cluster.name),
-            )
-        return upgrade_path

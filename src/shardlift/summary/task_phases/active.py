@@ -14,6 +14,7 @@ from shardlift.planning.estimates.transfer_progress import (
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Fact, Summary
 from shardlift.summary.node_timing import estimate_node_duration_s
+from shardlift.summary.pauses import describe_later_work
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import explain_automatic_rollback
 from shardlift.summary.task_phases.summarizer import TaskSummarizer
@@ -83,21 +84,20 @@ class ActiveTaskSummarizer(TaskSummarizer):
         now = text("{}.", join_text((*busy, suffix), "; ")) if hosts else as_message(f"Waiting for {wait.reason}.")
         phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "No node stops until all hosts are ready")
         headline = text("{}: preparing the hosts for the {}", self._cluster_name, self._kind_label)
-        return self._build_summary(headline, now, phase_fact, self._make_action(ActionKind.PAUSE))
+        return self._build_summary(headline, now, phase_fact, *self._pause)
 
     def summarize_snapshot(self) -> Summary:
         wait = self.task.waits
         assert wait is not None, "a task in this phase has a wait reason"
         until = "The canary receives no shards until then" if wait.is_for_canary else "No node stops until then"
-        actions = [self._make_action(ActionKind.PAUSE)]
+        actions = [*self._pause]
         if self.cluster_state.can_reject and (canary := self.task.plan.canary):
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary.name))))
+        headline = text("{}: waiting for a snapshot before the {}", self._cluster_name, self._kind_label)
+        if wait.is_for_canary:
+            headline = text("{}: the approval is pending until a new snapshot is complete", self._cluster_name)
         return self._build_summary(
-            text(
-                "{}: waiting for a snapshot before the {}",
-                self._cluster_name,
-                "approval" if wait.is_for_canary else self._kind_label,
-            ),
+            headline,
             as_message(f"Waiting for {wait.reason}."),
             Fact("Nodes remaining", str(self._remaining_nodes), until),
             *actions,
@@ -122,9 +122,8 @@ class ActiveTaskSummarizer(TaskSummarizer):
             headline = text("{}. Relocating its data will take {}", headline, format_time_estimate(moving_s))
         needs_approval = self.task.policy.canary and not self.task.approved
         reason = "The canary will need approval soon" if needs_approval else ""
-        pause = (self._make_action(ActionKind.PAUSE),) if self._wording.can_pause else ()
         return self._build_summary(
-            headline, self._describe_current_step(), self._build_progress_fact(), *pause, reason=reason
+            headline, self._describe_current_step(), self._build_progress_fact(), *self._pause, reason=reason
         )
 
     def _summarize_full_restart(self) -> Summary:
@@ -210,6 +209,10 @@ class ActiveTaskSummarizer(TaskSummarizer):
     def summarize_pending_pause(self) -> Summary:
         current = self.task.current
         where = text("after {}", format_node_list(current)) if current else "before the next node"
+        if not self.task.can_be_held:
+            if not (later := describe_later_work(self.cluster_state, self.task)):
+                return self.summarize_running_task()
+            where = text("after this {}, before {}", self._kind_label, later)
         headline = text("{} will pause {}, as requested by {}", self._cluster_name, where, self._get_requester("pause"))
         phase_fact = Fact("Next", "Paused", "until it is resumed")
         return self._build_summary(

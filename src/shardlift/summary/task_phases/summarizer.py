@@ -13,6 +13,7 @@ from shardlift.summary.facts import (
     describe_client_impact,
 )
 from shardlift.summary.modes import RollingWording, choose_task_wording
+from shardlift.summary.pauses import can_pause
 from shardlift.summary.wording import (
     NOUNS,
 )
@@ -46,6 +47,12 @@ class TaskSummarizer:
     def _make_action(self, kind: ActionKind, label: str = "", *, main: bool = False) -> SummaryAction:
         how = command("shardlift task {} {}", kind, self.task.id)
         return SummaryAction(kind, label or kind.capitalize(), how, main, self.task.cluster_id, task_id=self.task.id)
+
+    @property
+    def _pause(self) -> tuple[SummaryAction, ...]:
+        """The action that pauses the task or ends its pause, unless nothing is left to hold."""
+        kind = ActionKind.RESUME if self.task.paused else ActionKind.PAUSE
+        return (self._make_action(kind),) if can_pause(self.cluster_state, self.task) else ()
 
     def _find_audit_record(self, action: str) -> AuditRecord | None:
         return next((record for record in self.records if record.action == action and record.accepted), None)

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from datetime import datetime
 
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import Remedy, read_remedy
@@ -15,7 +14,6 @@ from shardlift.model.wait import (
     IS_REPLICATED,
     REPOSITORY_FAILURE,
     SINGLE_COPIES,
-    SNAPSHOT_EXPIRES_AT,
     SNAPSHOT_OBSTACLE,
 )
 from shardlift.planning.gates import GATES
@@ -142,7 +140,6 @@ class WaitingTaskSummarizer(TaskSummarizer):
             risk = "The canary holds no data yet, so no data is at risk until you approve it."
         detail = text("{} It has been waiting since {}.", risk, format_time(since, cluster_state.now))
         then = format_count(self._remaining_nodes - 1, "more node")
-        approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(node)), main=True)
         phase_fact = self._build_remaining_time_fact("After approval", then)
         headline = text(
             "{} is waiting for approval: the canary {} is running {}", self._cluster_name, canary, self._target
@@ -162,21 +159,13 @@ class WaitingTaskSummarizer(TaskSummarizer):
             if obstacle
             else f"To take a snapshot first, run `{take}`"
         )
-        concern = self._describe_snapshot_concern()
-        actions = [replace(approve, confirmation=f"{gap}, and approval cannot be undone. {remedy}" if gap else concern)]
+        actions = [self._build_approval(node, main=True, remedy=remedy)]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
             detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)
         if not is_final:
             return self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
-        detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
-        if takes_snapshot:
-            detail = join_text(
-                (detail, "An approval first takes a new snapshot, and takes effect when that is complete.")
-            )
-        detail = join_text((detail, as_message(to_sentence(concern)) if concern else ""))
-        if (known := evidence.get(SNAPSHOT_OBSTACLE)) and not (concern or gap):
-            detail = join_text((detail, as_message(f"A later approval takes no new snapshot, because {known}.")))
+        detail = join_text((detail, self._describe_approval()))
         if not obstacle:
             cluster_id = cluster_state.cluster.id
             actions.append(SummaryAction(ActionKind.TAKE_SNAPSHOT, "Take a snapshot", take, cluster_id=cluster_id))
@@ -187,14 +176,44 @@ class WaitingTaskSummarizer(TaskSummarizer):
         facts = (*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
         return replace(summary, facts=facts, detail_commands=(take,) if gap and not obstacle else ())
 
-    def _describe_snapshot_concern(self) -> str:
-        """Say why an approval will take no new snapshot although one is due, or that the new version cannot."""
-        evidence = {} if self.task.waits is None else self.task.waits.evidence
-        expiry, obstacle = evidence.get(SNAPSHOT_EXPIRES_AT), evidence.get(SNAPSHOT_OBSTACLE)
-        if obstacle and self.cluster_state.now >= datetime.fromisoformat(str(expiry)):
-            return f"An approval accepts the older snapshot. Shardlift cannot take a new one, because {obstacle}"
-        failure = evidence.get(REPOSITORY_FAILURE)
-        return f"New snapshots can fail after the approval, because {failure}" if failure else ""
+    def _build_approval(self, canary: str, *, main: bool, remedy: str = "") -> SummaryAction:
+        """Return the approval, which needs a confirmation if it has a risk, or if no snapshot has every index."""
+        state, wait = self.cluster_state, self.task.canary_wait
+        approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(canary)), main=main)
+        if self.task.kind is not TaskKind.UPGRADING:
+            return approve
+        if risk := self._describe_approval_risk():
+            label, confirmation = text("{} anyway", approve.label), f"{risk}. Approval cannot be undone"
+            return replace(
+                approve, label=label, command=f"{approve.command} --force", main=False, confirmation=confirmation
+            )
+        takes_snapshot = wait is not None and wait.needs_snapshot_for_approval(state.now)
+        gap = "" if takes_snapshot else describe_insufficient_snapshots(state.snapshots)
+        return replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone{remedy and f'. {remedy}'}")
+
+    def _describe_approval(self) -> str:
+        """Say that an upgrade's approval is final, and what it does about its snapshot."""
+        state, wait = self.cluster_state, self.task.canary_wait
+        if self.task.kind is not TaskKind.UPGRADING or wait is None:
+            return ""
+        effect = ""
+        if risk := self._describe_approval_risk():
+            effect = as_message(to_sentence(risk))
+        elif self.task.plan.snapshot and any(node.canary and node.spare for node in self.task.plan.nodes):
+            effect = "An approval takes no new snapshot, because the spare node already has shards on the new version."
+        elif wait.needs_snapshot_for_approval(state.now):
+            effect = "An approval first takes a new snapshot, and takes effect when that is complete."
+        return join_text((describe_point_of_no_return(state.snapshots, state.now), effect))
+
+    def _describe_approval_risk(self) -> str:
+        """Say why the task last found that an approval must be forced."""
+        evidence = {} if self.task.canary_wait is None else self.task.canary_wait.evidence
+        if failure := evidence.get(REPOSITORY_FAILURE):
+            return f"An approval must be forced, because {failure}"
+        obstacle = evidence.get(SNAPSHOT_OBSTACLE)
+        return (
+            f"An approval must be forced, because Shardlift cannot take a new snapshot: {obstacle}" if obstacle else ""
+        )
 
     def _describe_running_snapshot(self) -> str:
         """Describe the snapshot that an approval would wait for. An unattended task's record may be out of date."""
@@ -242,7 +261,7 @@ class WaitingTaskSummarizer(TaskSummarizer):
             headline,
             as_message(to_sentence(instruction)),
             phase_fact,
-            self._make_action(ActionKind.PAUSE),
+            *self._pause,
             required_action="Yes",
             reason=reason,
         )
@@ -269,7 +288,8 @@ class WaitingTaskSummarizer(TaskSummarizer):
         )
         mixed = ", and the cluster runs two versions" if self.cluster_state.has_mixed_versions else ""
         meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
-        detail = join_text((self._describe_closed_gates() or who, meanwhile))
+        approval = self._describe_approval() if self.cluster_state.waiting_canary else ""
+        detail = join_text((self._describe_closed_gates() or who, meanwhile, approval))
         phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
         return self._build_summary(
             headline,
@@ -285,9 +305,7 @@ class WaitingTaskSummarizer(TaskSummarizer):
         """Yield the actions for the canary at which the task is paused."""
         if (canary := self.cluster_state.waiting_canary) is None:
             return
-        approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(canary)))
-        gap = self.task.kind is TaskKind.UPGRADING and describe_insufficient_snapshots(self.cluster_state.snapshots)
-        yield replace(approve, confirmation=f"{gap}, and approval cannot be undone" if gap else "")
+        yield self._build_approval(canary, main=False)
         if self.cluster_state.can_reject:
             yield self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary)))
 

@@ -329,6 +329,8 @@ class UpgradePathDocument(Document):
     strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
     reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
     snapshot: bool = Field(description="Whether Shardlift takes a snapshot before each hop")
+    paused: bool = Field(description="Whether no further node, hop or index starts until it is resumed")
+    policy: PolicyDocument = Field(description="The canary, gates and maintenance windows of its remaining hops")
     group_id: str | None = Field(description="ID of its group; null if it started immediately and on its own")
     waits: WaitDocument | None = Field(description="Why it is waiting; null if it is not")
     waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")

@@ -1,16 +1,14 @@
 """Web UI routes for one cluster: status, repairs, upgrade path and removal."""
 
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from functools import partial
 from urllib.parse import urlencode
 
-from fastapi import APIRouter, HTTPException
+from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import ShardliftError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster
 from shardlift.operations import Progress
@@ -26,7 +24,6 @@ from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.permissions import get_removal_permission
-from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.facts import describe_last_snapshot
 from shardlift.summary.wording import NOUNS
@@ -140,33 +137,14 @@ async def show_choices_of_path(visit: VisitorDep, name: str) -> HTMLResponse:
     )
 
 
-@router.post("/clusters/{name}/path/{action}")
-@authorize_as(UpgradePaths.resume)
-async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
+@router.post("/clusters/{name}/path/rebuild")
+@authorize_as(Permission.RUN_TASKS)  # the service denies all but administrators
+async def allow_path_rebuilds(visit: VisitorDep, name: str) -> Response:
     cluster = await visit.load_cluster(name)
-    paths = visit.service.upgrade_paths
-    form = Form(visit.form)
-    here = f"/clusters/{cluster.id}"
-    allow_rebuilds = partial(paths.allow_rebuilds, confirmed=form.confirmed_indices)
-    changes: dict[str, Callable[[Cluster], Awaitable[object]]] = {
-        "rebuild": allow_rebuilds,
-        "resume": paths.resume,
-        "abort": paths.abort,
-    }
-    if action not in changes:
-        raise HTTPException(404)
-    try:
-        if action == "abort":
-            form.require_name_confirmation(cluster.name)
-    except UsageError as error:
-        form.add_error(visit, error, "confirm")
-        return render_actions_page(
-            visit, await state_loader.load_cluster_state(visit.service, cluster), form, here, action
-        )
-    if action == "rebuild":  # set the action first, so that a denial is audited with it too
-        set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-    await changes[action](cluster)
-    return redirect_after_change(visit, here)
+    # Set the action first, so that a denial is audited with it too.
+    set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
+    await visit.service.upgrade_paths.allow_rebuilds(cluster, Form(visit.form).confirmed_indices)
+    return redirect_after_change(visit, f"/clusters/{cluster.id}")
 
 
 @router.get("/clusters/{name}/remove")

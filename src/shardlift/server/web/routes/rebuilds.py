@@ -12,11 +12,13 @@ from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Cluster, Image
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.model.requests import Control
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
+from shardlift.service.service import Service
 from shardlift.service.tasks.rebuilds import Rebuilds
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.cluster_state import ClusterState
@@ -132,8 +134,8 @@ def _list_next_steps(state: ClusterState, job: Job, target: Image | None) -> lis
 
 
 @router.post("/clusters/{name}/rebuild/stop")
-@authorize_as(Rebuilds.abort)
+@authorize_as(Service.control)
 async def stop_rebuild(visit: VisitorDep, name: str) -> Response:
-    cluster = await visit.load_cluster(name)
-    stopped = await visit.service.rebuilds.abort(cluster)
-    return redirect_after_change(visit, _get_url(await visit.service.rebuilds.load(cluster, stopped.id)))
+    job = await visit.service.rebuilds.load_running(await visit.load_cluster(name))
+    await visit.service.control(Control.ABORT, job.id)
+    return redirect_after_change(visit, _get_url(job))

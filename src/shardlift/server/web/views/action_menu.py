@@ -5,13 +5,15 @@ from dataclasses import dataclass
 
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.quoting import command
-from shardlift.model import Task, TaskKind, TaskStatus
+from shardlift.model import Task, TaskKind, TaskStatus, UpgradePath, WaitKind
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.pauses import can_pause
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS, format_count, format_node_list, join_text, text
 
 _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
+_OVERRIDDEN = {Phase.WINDOW: WaitKind.WINDOW, Phase.LIMITS: WaitKind.GATES}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,19 +40,8 @@ def list_menu_actions(state: ClusterState) -> tuple[MenuAction, ...]:
 
     Actions that override the operator's own policy are offered only here.
     """
-    cluster = state.cluster
     if state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        stays = join_text((f"All nodes stay on {cluster.version}.", _describe_canceled_upgrades(state)))
-        return (
-            MenuAction(
-                "abort",
-                "Abort this upgrade",
-                stays,
-                "Abort the upgrade",
-                f"/clusters/{cluster.id}/path/abort",
-                name=cluster.name,
-            ),
-        )
+        return () if state.is_rebuilding or state.path is None else tuple(_iter_path_actions(state, state.path))
     if state.task is None or state.is_idle or state.phase in {Phase.ENDS, Phase.INCOMPLETE}:
         return ()
     if state.is_in_downtime and state.phase is Phase.RUNS and not state.task.policy.is_operator_managed:
@@ -58,37 +49,52 @@ def list_menu_actions(state: ClusterState) -> tuple[MenuAction, ...]:
     return tuple(_iter_task_actions(state, state.task))
 
 
-def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
-    url = f"/tasks/{task.id}"
-    noun = NOUNS[task.kind]
-    if state.phase is Phase.WINDOW:
-        effect = f"The next node stops within a minute. This {noun}'s maintenance window is removed."
-        confirm_label = "Yes, outside the maintenance window"
+def _iter_path_actions(state: ClusterState, path: UpgradePath) -> Iterator[MenuAction]:
+    cluster = state.cluster
+    url = f"/clusters/{cluster.id}"
+    yield from _iter_overrides(url, "upgrade", path.waits.kind if path.waits else None)
+    if not path.paused:
+        yield _make_pause_action(state, url)
+    effect = "They apply to the remaining hops and rebuilds."
+    yield MenuAction("rules", "Change maintenance window and gates", effect, "Change", f"{url}/rules", post=False)
+    stays = join_text((f"All nodes stay on {cluster.version}.", _describe_canceled_upgrades(state)))
+    yield MenuAction("abort", "Abort this upgrade", stays, "Abort the upgrade", f"{url}/do/abort", name=cluster.name)
+
+
+def _iter_overrides(url: str, noun: str, wait: WaitKind | None) -> Iterator[MenuAction]:
+    if wait is WaitKind.WINDOW:
         yield MenuAction(
             "remove_windows",
             "Start now, outside the maintenance window",
-            effect,
+            f"The work continues within a minute. This {noun}'s maintenance window is removed.",
             "Start now",
             f"{url}/do/remove_windows",
-            confirmation_label=confirm_label,
+            confirmation_label="Yes, outside the maintenance window",
         )
-    if state.phase is Phase.LIMITS:
-        effect = "The next node starts regardless of the load. All gates are removed."
-        confirm_label = "Yes, even if users are affected"
+    if wait is WaitKind.GATES:
         yield MenuAction(
             "remove_gates",
             "Continue despite the gates",
-            effect,
+            "The work continues regardless of the load. All gates are removed.",
             "Continue now",
             f"{url}/do/remove_gates",
-            confirmation_label=confirm_label,
+            confirmation_label="Yes, even if users are affected",
         )
+
+
+def _make_pause_action(state: ClusterState, url: str) -> MenuAction:
+    scope = " of the whole group" if state.path is not None and state.path.group_size > 1 else ""
+    return MenuAction("pause", "Pause", f"No further node{scope} starts until you resume.", "Pause", f"{url}/do/pause")
+
+
+def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
+    url = f"/tasks/{task.id}"
+    noun = NOUNS[task.kind]
+    yield from _iter_overrides(url, noun, _OVERRIDDEN.get(state.phase))
     is_waiting = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED, Phase.APPROVAL}
     hidden = is_waiting or state.problem is not None
-    if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
-        yield MenuAction(
-            "pause", "Pause", "No further node starts until the task is resumed.", "Pause", f"{url}/do/pause"
-        )
+    if hidden and can_pause(state, task) and not task.paused:  # otherwise the main card has this button
+        yield _make_pause_action(state, url)
     if task.plan.undoes is None:
         effect = (
             "They are checked before the nodes stop."
@@ -99,6 +105,8 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
     if not get_cluster_type(state.cluster.driver).real and find_next_node(task) is not None:
         effect = "This cluster is simulated. Its next node will fail to start once."
         yield MenuAction("fail", "Inject a node failure", effect, "Fail the next node", f"{url}/do/fail")
+    if task.approval_pending:  # an abort would be refused, and the main card offers the rejection
+        return
     yield MenuAction(
         "abort",
         f"Abort this {noun}",
@@ -123,11 +131,15 @@ def _describe_canceled_upgrades(state: ClusterState) -> str:
 def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
     if task.kind is TaskKind.REJECTING:
         return "The canary stays as it is, and receives no shards until you reject it again or approve it."
-    if task.has_undecided_canary:
+    held = cluster_state.held_canary
+    if held is not None and not held.is_rejectable:
+        return text("The canary {} stays as it is, and receives no shards until you approve it.", held.node)
+    if task.has_undecided_canary if task.status is TaskStatus.RUNNING else held is not None:
         return text(
             "This rejects the canary {}, which returns to its old version. If that is impossible now, it receives no "
-            "shards until you reject or approve it. To keep it, pause the task and approve the canary first.",
+            "shards until you reject or approve it. To keep it, {}approve the canary first.",
             format_node_list(task.current),
+            "pause the task and " * (held is None),
         )
     if has_left_cluster_down(task):
         stays = "A rollback remains possible." if cluster_state.cluster.kept is not None else ""
@@ -170,11 +182,11 @@ def format_cli_equivalent(state: ClusterState, choice: str = "") -> str:
 
     If `choice` is empty, return the command for the operator's next step.
     """
-    if state.task is None or state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        return command("shardlift route {} {}", "abort" if choice == "abort" else "show", state.cluster.name)
+    task = None if state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED} else state.task
+    ref = state.cluster.name if task is None else task.id
     if choice == "remove_windows":
-        return command("shardlift task policy {} --no-windows", state.task.id)
+        return command("shardlift task policy {} --no-windows", ref)
     if choice == "remove_gates":
-        return command("shardlift task policy {} --no-gates", state.task.id)
+        return command("shardlift task policy {} --no-gates", ref)
     verb = "abort" if choice == "abort" else _VERBS.get(state.phase, "watch")
-    return command("shardlift task {} {}", verb, state.task.id)
+    return command("shardlift task {} {}", verb, ref)

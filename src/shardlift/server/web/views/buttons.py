@@ -8,15 +8,15 @@ from shardlift.summary.data import ActionKind, SummaryAction
 
 # The URL of each action, and whether it is a POST.
 _ACTION_URLS: Mapping[ActionKind, tuple[str, bool]] = {
-    ActionKind.PAUSE: ("/tasks/{task}/do/pause", True),
-    ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
+    ActionKind.PAUSE: ("{work}/do/pause", True),
+    ActionKind.RESUME: ("{work}/do/resume", True),
     ActionKind.APPROVE: ("/tasks/{task}/do/approve", True),
     ActionKind.REJECT: ("/tasks/{task}/do/reject", True),
     ActionKind.RETRY: ("/tasks/{task}/do/retry", True),
     ActionKind.ROLLBACK: ("/tasks/{task}/rollback", False),
     ActionKind.FINALIZE: ("/tasks/{task}/finalize", False),
     ActionKind.CHECK_UPGRADE: ("/clusters/{cluster}/upgrade", False),
-    ActionKind.RESUME_PATH: ("/clusters/{cluster}/path/resume", True),
+    ActionKind.RESUME_PATH: ("/clusters/{cluster}/do/retry", True),
     ActionKind.REBUILD_FOR_PATH: ("/clusters/{cluster}/path/rebuild", True),
     ActionKind.REBUILD_INDICES: ("/clusters/{cluster}/rebuild", False),
     ActionKind.STOP_REBUILD: ("/clusters/{cluster}/rebuild/stop", True),
@@ -50,6 +50,7 @@ def build_button(action: SummaryAction) -> Button:
     params = {"image": action.image, "node": action.node}
     params |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
     query = urlencode({name: value for name, value in params.items() if value})
-    url = template.format(cluster=action.cluster_id, task=action.task_id)
+    work = f"/tasks/{action.task_id}" if action.task_id else f"/clusters/{action.cluster_id}"
+    url = template.format(cluster=action.cluster_id, task=action.task_id, work=work)
     form_id = "rebuild" if action.kind is ActionKind.REBUILD_FOR_PATH else ""
     return Button(action.label, f"{url}?{query}" if query else url, post, action.main, form_id)
