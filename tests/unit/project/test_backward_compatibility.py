@@ -38,6 +38,11 @@ CHANGED_BEHAVIOR = {
     "A rebuild keeps the original if the copy lacks even one value": "tests/unit/reindex/test_indexed_values.py",
     "A rebuild replaces only the listed indices": "tests/unit/cli/test_rebuild_prompts.py",
     "Only the owner sees the output of hooks, host commands and scripts": "tests/flows/server/test_secret_arguments.py",
+    "A second approval accepts nothing": "tests/flows/snapshots/test_approval_snapshot.py",
+    "An abort is refused while an approval is pending": "tests/flows/cli/test_cli_controls.py",
+    "A pause holds the whole upgrade until a resume": "tests/flows/jobs/test_controls.py",
+    "Gates and windows apply to later hops and to rebuilds": "tests/flows/jobs/test_controls.py",
+    "A control can return an upgrade path or a rebuild": "tests/flows/cli/test_cli_controls.py",
 }
 
 
