@@ -5,13 +5,14 @@ import logging
 import multiprocessing
 import random
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
 import structlog
 
+from trials.controls.trial import FIRST_CONTROL_SEED, ControlTrial
 from trials.groups import FIRST_GROUP_SEED, GroupTrial
 from trials.paths.scenario import FIRST_SEED, generate_path_scenario
 from trials.paths.trial import PathTrial
@@ -30,6 +31,13 @@ from trials.ways_back.trial import FIRST_WAY_BACK_SEED, WayBackTrial
 
 _CHUNK_SIZE = 4
 _GC_THRESHOLD = 50_000
+_KINDS: tuple[tuple[int, Callable[[int, Path, Path], Trial]], ...] = (
+    (FIRST_CONTROL_SEED, ControlTrial),
+    (FIRST_REPOSITORY_SEED, RepositoryTrial),
+    (FIRST_RESTORE_SEED, RestoreTrial),
+    (FIRST_WAY_BACK_SEED, WayBackTrial),
+    (FIRST_GROUP_SEED, GroupTrial),
+)
 
 
 def silence_logs() -> None:
@@ -56,14 +64,8 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
 
 def _create_trial(seed: int, home: Path, template: Path) -> Trial:
     trial: Trial
-    if seed >= FIRST_REPOSITORY_SEED:
-        trial = RepositoryTrial(seed, home, template)
-    elif seed >= FIRST_RESTORE_SEED:
-        trial = RestoreTrial(seed, home, template)
-    elif seed >= FIRST_WAY_BACK_SEED:
-        trial = WayBackTrial(seed, home, template)
-    elif seed >= FIRST_GROUP_SEED:
-        trial = GroupTrial(seed, home, template)
+    if create := next((create for first, create in _KINDS if seed >= first), None):
+        trial = create(seed, home, template)
     elif seed >= FIRST_REBUILD_SEED:
         trial = RebuildTrial(generate_rebuild_scenario(seed), home, template)
     elif seed >= FIRST_SUMMARY_SEED:
