@@ -16,6 +16,8 @@ from shardlift.store.journal import Journal
 
 Rows = dict[tuple[str, int], StepRow]
 
+_STABILITY = "the cluster to stabilize"
+
 
 def index_step_rows(task: Task) -> Rows:
     """Return the task's sub-step rows, keyed by node and order.
@@ -62,19 +64,23 @@ class LastStep:
     async def mark_work_done(self, node: str, at: datetime) -> None:
         """Record that the last sub-step's work is done, but leave its status as RUNNING."""
         self.node, self.done_at = node, at.isoformat()
-        await self.report_wait(None)
+        self.waiting_for = _STABILITY
+        await self.journal.record_work_done(self.task_id, node, at, self._progress)
+
+    @property
+    def _progress(self) -> Mapping[str, object]:
+        return {WORK_DONE_AT: self.done_at, "waiting_for": self.waiting_for}
 
     async def report_wait(self, waiting_for: str | None) -> None:
         """Record the reason that the task has not ended yet.
 
         If `waiting_for` is None, the task is reported as waiting for the cluster to stabilize.
         """
-        waiting_for = waiting_for or "the cluster to stabilize"
+        waiting_for = waiting_for or _STABILITY
         if self.node is None or waiting_for == self.waiting_for:
             return
         self.waiting_for = waiting_for
-        progress = {WORK_DONE_AT: self.done_at, "waiting_for": waiting_for}
-        await self.journal.record_progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, progress)
+        await self.journal.record_progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, self._progress)
 
     async def report_spare_node_wait(self, waiting_for: str | None) -> None:
         """Record the reason that a spare node has not been removed yet.

@@ -158,12 +158,14 @@ class RebuildResult:
     `new`: the index that now has the documents, or None if no index has.
     `warning`: what the operator must know about it, or empty.
     `created_at_s`: see `Rebuild`. It shows which of an upgrade's snapshots should have the old index.
+    `ended_at_s`: the Unix time at which it ended, or None in stored results that lack the field.
     """
 
     index: str
     new: str | None
     warning: str = ""
     created_at_s: float | None = field(default=None, compare=False)
+    ended_at_s: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

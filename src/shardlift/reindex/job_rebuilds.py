@@ -78,10 +78,9 @@ async def _rebuild_all(
                     if rebuild.in_place
                     else index_rebuilder
                 )
-                result = replace(await rebuilder.rebuild_index(rebuild), created_at_s=rebuild.created_at_s)
+                result = await rebuilder.rebuild_index(rebuild)
                 if rebuild.index not in results or result.warning:
-                    results[rebuild.index] = result
-                    await ctx.journal.record_job_results(job.id, results.values())
+                    await _record_result(ctx, job, results, rebuild, result)
             except StoreError:
                 raise  # The index is not the cause. The job resumes as soon as the database accepts writes.
             except ShardliftError as error:
@@ -97,6 +96,15 @@ async def _rebuild_all(
         with report_completed(["all indices were rebuilt"]):
             await _remove_leftover_shield(ctx, engine)  # of an index that was deleted during its copy
             await _update_claim(ctx, engine, ClusterClaim.release)
+
+
+async def _record_result(
+    ctx: JobContext, job: Job, results: dict[str, RebuildResult], rebuild: Rebuild, result: RebuildResult
+) -> None:
+    known = results.get(rebuild.index)
+    ended_at_s = known.ended_at_s if known else ctx.admission.clock.now().timestamp()
+    results[rebuild.index] = replace(result, created_at_s=rebuild.created_at_s, ended_at_s=ended_at_s)
+    await ctx.journal.record_job_results(job.id, results.values())
 
 
 def _affects_all_rebuilds(error: ShardliftError) -> bool:
@@ -135,8 +143,7 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
             )
             result = await rebuilder.cancel_rebuild(rebuild)
             if result is not None and rebuild.index not in results:
-                results[rebuild.index] = replace(result, created_at_s=rebuild.created_at_s)
-                await ctx.journal.record_job_results(job.id, results.values())
+                await _record_result(ctx, job, results, rebuild, result)
         await _remove_leftover_shield(ctx, engine)
         if any(entry.in_place for entry in current.rebuilds):
             await clean_up_hosts_after_rebuild(ctx, engine)

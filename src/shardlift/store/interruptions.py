@@ -1,5 +1,6 @@
-"""The history of task failures and waits. Each write is part of a journal transaction."""
+"""The failures and waits that have delayed tasks. Each write is part of a journal transaction."""
 
+from collections.abc import Mapping
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, func, insert, select, update
@@ -8,14 +9,17 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.messages.quoting import to_printable
 from shardlift.model import Wait
 from shardlift.model.interruption import FAILURE, RECORDED_WAITS, Interruption
+from shardlift.model.task_event import EventKind
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows
 from shardlift.store.tables import interruption, step
+from shardlift.store.task_events import add_event
 
 
 async def add_failure(
     connection: AsyncConnection, task_id: str, node: str, order: int, *, cause: str, at: datetime
-) -> None:
+) -> int:
+    """Record that a sub-step has ended without success, and return the ID of that record."""
     started_at = await connection.scalar(
         select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.node == node)
     )
@@ -27,7 +31,12 @@ async def add_failure(
         "order": order,
         "begun_at": started_at,
     }
-    await connection.execute(insert(interruption).values(task_id=task_id, **values))
+    return await _insert(connection, task_id, values)
+
+
+async def _insert(connection: AsyncConnection, task_id: str, values: Mapping[str, object]) -> int:
+    added = insert(interruption).values(task_id=task_id, **values).returning(interruption.c.id)
+    return int((await connection.execute(added)).scalar_one())
 
 
 async def record_wait_interruption(connection: AsyncConnection, task_id: str, wait: Wait | None, at: datetime) -> None:
@@ -37,10 +46,14 @@ async def record_wait_interruption(connection: AsyncConnection, task_id: str, wa
     """
     kind = str(wait.kind) if wait is not None and wait.kind in RECORDED_WAITS else ""
     is_open: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
-    await connection.execute(update(interruption).where(*is_open, interruption.c.kind != kind).values(until=at))
+    ending = update(interruption).where(*is_open, interruption.c.kind != kind).values(until=at)
+    for ended in (await connection.execute(ending.returning(interruption.c.id, interruption.c.kind))).all():
+        if ended.kind != FAILURE:
+            await add_event(connection, task_id, EventKind.WAIT_ENDED, at, interruption_id=ended.id)
     if wait is not None and kind and await connection.scalar(select(interruption.c.id).where(*is_open)) is None:
         values = {"kind": kind, "reason": to_printable(wait.reason), "at": at}
-        await connection.execute(insert(interruption).values(task_id=task_id, **values))
+        started = await _insert(connection, task_id, values)
+        await add_event(connection, task_id, EventKind.INTERRUPTED, at, interruption_id=started)
 
 
 async def load_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:

@@ -29,6 +29,7 @@ from shardlift.model import Node, Plan, Policy, StepStatus, SubStep, TaskStatus,
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.stages import Stage
 from shardlift.model.task import get_failure_cause
+from shardlift.model.task_event import EventKind
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.store.access import load_access
 from shardlift.store.codec import (
@@ -46,6 +47,7 @@ from shardlift.store.leases import Lease
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.scheduling import IS_KEPT_FOR_CANARY, SPARE
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
+from shardlift.store.task_events import add_event
 
 # These statements are built once, because every journal write uses them. PostgreSQL needs the row lock: after a plain
 # SELECT, a stale write could commit after a new claim. The lock does not block lease renewals. SQLAlchemy omits it for
@@ -73,7 +75,9 @@ _UNRESTORED = (
 )
 _REVISION = select(task.c.revision).where(task.c.id == bindparam("of_task")).scalar_subquery()
 _STEPS = update(step).where(step.c.task_id == bindparam("of_task")).values(revision=_REVISION)
-_STEP = _STEPS.where(step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order"))
+_OF_STEP = step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order")
+_STATUS = select(step.c.status).where(step.c.task_id == bindparam("of_task"), *_OF_STEP)
+_STEP = _STEPS.where(*_OF_STEP)
 _START_STEP = _STEP.values(
     status=str(StepStatus.RUNNING),
     begin=case(
@@ -190,6 +194,8 @@ class Journal:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             if check is not None:
                 check(_decode_control_state((await connection.execute(_CONTROL, {"of_task": task_id})).one()))
+            if order == SubStep.DATA_MIGRATION and await connection.scalar(_STATUS, row) != StepStatus.RUNNING:
+                await add_event(connection, task_id, EventKind.NODE_STARTED, at, node=name)
             await connection.execute(_START_STEP, row | {"new_progress": dict(inherited_progress or {})})
 
     async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
@@ -210,6 +216,14 @@ class Journal:
     async def record_progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
         await self._update_steps(_PROGRESS, task_id, of_node=name, of_order=order, new_progress=dict(progress))
 
+    async def record_work_done(self, task_id: str, name: str, at: datetime, progress: Mapping[str, object]) -> None:
+        """Record that the last node is done. Its last sub-step stays RUNNING until the task ends."""
+        row = {"of_task": task_id, "of_node": name, "of_order": SubStep.TASK_STATUS_UPDATE.value}
+        async with self._open_fenced_transaction() as connection:
+            await connection.execute(_BUMP_REVISION, {"of_task": task_id})
+            await connection.execute(_PROGRESS, row | {"new_progress": dict(progress)})
+            await add_event(connection, task_id, EventKind.NODE_DONE, at, node=name)
+
     async def end_step(
         self,
         task_id: str,
@@ -228,7 +242,11 @@ class Journal:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             await connection.execute(_END_STEP, row | ended)
             if status is StepStatus.FAILED:
-                await add_failure(connection, task_id, name, order, cause=get_failure_cause(desc, evidence), at=at)
+                cause = get_failure_cause(desc, evidence)
+                failure_id = await add_failure(connection, task_id, name, order, cause=cause, at=at)
+                await add_event(connection, task_id, EventKind.INTERRUPTED, at, interruption_id=failure_id)
+            elif order == SubStep.TASK_STATUS_UPDATE:
+                await add_event(connection, task_id, EventKind.NODE_DONE, at, node=name)
 
     async def record_node_image(self, node_id: str, image_id: str, zone: str | None) -> None:
         """Record the node's new image and, if given, its new zone."""
@@ -274,7 +292,7 @@ class Journal:
         `last_step`: the node and evidence of the final sub-step, which becomes SUCCESS in the same transaction.
         """
         async with self._open_fenced_transaction() as connection:
-            await connection.execute(build_end_task_statement(task_id, status, message, at))
+            await record_task_end(connection, task_id, status, message, at)
             if status is TaskStatus.SUCCESS:  # The task row has the total, and no retry can follow.
                 await connection.execute(delete(recovery).where(recovery.c.task_id == task_id))
             if last_step is not None:
@@ -491,10 +509,24 @@ async def change_upgrade_periods(
     await connection.execute(update(cluster).where(match).values(mixed_versions=changed))
 
 
-def build_end_task_statement(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
-    """Return the statement that marks a task as ended and clears its wait reason."""
+async def record_task_end(
+    connection: AsyncConnection,
+    task_id: str,
+    status: TaskStatus,
+    message: str | None,
+    at: datetime,
+    *,
+    rejected: bool = False,
+) -> None:
+    """Mark a task as ended, clear its wait reason, and add the end to its history."""
     ended = update(task).where(task.c.id == task_id).values(status=str(status), fail_message=message, ended_at=at)
-    return ended.values(hold_until=None, waiting_for=None, approval_pending=False, revision=task.c.revision + 1)
+    await connection.execute(
+        ended.values(hold_until=None, waiting_for=None, approval_pending=False, revision=task.c.revision + 1)
+    )
+    kind = (
+        EventKind.SUCCEEDED if status is TaskStatus.SUCCESS else EventKind.REJECTED if rejected else EventKind.STOPPED
+    )
+    await add_event(connection, task_id, kind, at)
 
 
 async def load_undo_log(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:

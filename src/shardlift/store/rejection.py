@@ -13,7 +13,7 @@ from shardlift.store.cluster_status import make_task_conflict_error
 from shardlift.store.codec import encode_held_canary
 from shardlift.store.database import Database, fetch_column, write_rows
 from shardlift.store.interruptions import add_failure, record_wait_interruption
-from shardlift.store.journal import build_end_task_statement
+from shardlift.store.journal import record_task_end
 from shardlift.store.rollback_journal import RollbackJournal, insert_recovery_task
 from shardlift.store.tables import cluster, node, setting_change, step, task
 
@@ -126,8 +126,8 @@ class RejectionJournal(RollbackJournal):
         failed = {"status": str(StepStatus.FAILED), "desc": message, "evidence": {"error": message}, "progress": {}}
         is_running = (step.c.task_id == upgrade, step.c.status == str(StepStatus.RUNNING))
         async with self._open_fenced_transaction() as connection:
-            await connection.execute(build_end_task_statement(upgrade, TaskStatus.FAILED, message, at))
             await record_wait_interruption(connection, upgrade, None, at)
+            await record_task_end(connection, upgrade, TaskStatus.FAILED, message, at, rejected=True)
             if (
                 await connection.execute(update(step).where(*is_running).values(**failed, end=at, revision=revision))
             ).rowcount:

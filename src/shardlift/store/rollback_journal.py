@@ -21,7 +21,7 @@ from shardlift.store.cluster_status import make_task_conflict_error
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.jobs import abort_job
-from shardlift.store.journal import Journal, SettingChange, build_end_task_statement, load_undo_log
+from shardlift.store.journal import Journal, SettingChange, load_undo_log, record_task_end
 from shardlift.store.running_tasks import find_running_task
 from shardlift.store.scheduling import ACTIVE_JOB, ROLLBACK_DATA
 from shardlift.store.store import insert_task
@@ -101,10 +101,10 @@ class RollbackJournal(Journal):
 
         Both happen in one transaction, so no other task can start and no setting is reverted in between.
         """
+        upgrade = recovery.plan.undoes
+        assert upgrade is not None, "a recovery task undoes an upgrade"
         async with self._open_fenced_transaction() as connection:
-            await connection.execute(
-                build_end_task_statement(recovery.plan.undoes, TaskStatus.FAILED, message, recovery.created_at)
-            )
+            await record_task_end(connection, upgrade, TaskStatus.FAILED, message, recovery.created_at)
             await insert_recovery_task(connection, recovery)
 
 

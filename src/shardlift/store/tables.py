@@ -473,6 +473,19 @@ interruption = Table(
     Column("begun_at", UtcTime),
 )
 
+# A `model.task_event.TaskEvent`. Rows are only added. `audit_id` is the latest audit record at that moment.
+task_event = Table(
+    "task_event",
+    metadata,
+    Column("id", Integer, primary_key=True, autoincrement=True),
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), nullable=False, index=True),
+    Column("kind", String(16), nullable=False),
+    Column("at", UtcTime, nullable=False),
+    Column("node", String(128)),
+    Column("interruption_id", Integer),
+    Column("audit_id", Integer, nullable=False),
+)
+
 # A `model.time_series.TimeSeries` as JSON.
 course = Table(
     "course",

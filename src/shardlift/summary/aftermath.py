@@ -14,18 +14,19 @@ from shardlift.planning.paths.version_advice import is_advice_for_version
 from shardlift.planning.restore_points import RestorePoint, list_source_versions
 from shardlift.planning.rules.read_only_indices import list_read_only_indices
 from shardlift.summary.cluster_state import ClusterState
-from shardlift.summary.data import Changes, Step, Summary, WayBack
+from shardlift.summary.data import Changes, Fact, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
 from shardlift.summary.policies import iter_policy_steps
 from shardlift.summary.rebuild_summary import iter_warning_steps, list_renames, list_snapshots
 from shardlift.summary.recovery_options import describe_missing_sources
-from shardlift.summary.whole_upgrade import WholeUpgrade
+from shardlift.summary.whole_upgrade import WholeUpgrade, measure_duration_s
 from shardlift.summary.wording import (
     as_advice,
     as_message,
     format_count,
     format_engine_version,
     format_rounded_duration,
+    format_timespan,
     join_text,
     text,
     to_sentence,
@@ -45,11 +46,24 @@ def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeU
         last_resort = Step(title, latest.text, commands=latest.commands)
     return replace(
         summary,
+        facts=tuple(_cover_all_hops(fact, cluster_state, upgrade) for fact in summary.facts),
         ways_back=ways_back,
         last_resort=last_resort,
         afterward=tuple(dict.fromkeys(_iter_remaining_steps(upgrade))),
         changes=tuple(changes for changes in _iter_changes(upgrade, cluster_state) if changes.lines),
     )
+
+
+def _cover_all_hops(fact: Fact, cluster_state: ClusterState, upgrade: WholeUpgrade) -> Fact:
+    """Replace the duration of a path's last hop with that of the whole path."""
+    path, task = cluster_state.path, cluster_state.task
+    if fact.label != "Duration" or path is None or task is None or path.hops[-1].task_id != task.id:
+        return fact
+    hops = [hop for hop in upgrade.tasks if path.find_hop_number(hop.id)]
+    if len(hops) < len(path.hops) or len(hops) == 1:
+        return fact
+    took = format_timespan(measure_duration_s(hops, cluster_state.now))
+    return Fact(fact.label, took, text("{} hops, of which the last took {}", len(hops), fact.answer))
 
 
 # The ways back

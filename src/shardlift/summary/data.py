@@ -146,6 +146,10 @@ class Summary:
     is_canary_unavailable: bool = False
 
 
+START_ACTIONS = frozenset({"upgrade", "route.begin", "restart", "replace", "az_migrate", "rollback"})
+"""The audit actions that start a task. A refused rollback is recorded with the upgrade that it was to undo."""
+
+
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
     """An audit log entry for a request about a task."""
@@ -157,4 +161,4 @@ class AuditRecord:
 
     @property
     def is_start_request(self) -> bool:
-        return self.action in {"upgrade", "route.begin", "restart", "replace", "az_migrate", "rollback"}
+        return self.accepted and self.action in START_ACTIONS

@@ -6,26 +6,14 @@ from datetime import datetime
 
 from shardlift.model import StepStatus, SubStep, Task, WaitKind
 from shardlift.model.interruption import FAILURE, Interruption
-from shardlift.model.task import get_failure_cause
 from shardlift.service.service import Service
 from shardlift.store.interruptions import load_interruptions
 from shardlift.summary.node_timing import TimelineSegment
-from shardlift.summary.wording import as_message, as_node_name, format_timespan, text, to_sentence
 
 
 async def list_task_interruptions(service: Service, task: Task) -> list[Interruption]:
-    """Return a task's interruptions, oldest first.
-
-    Older releases did not store failures as interruptions, so missing ones are reconstructed from the journal.
-    """
-    interruptions = list(await load_interruptions(service.store.database, task.id))
-    known = {(interruption.node, interruption.at) for interruption in interruptions}
-    for row in task.steps:
-        if row.status is StepStatus.FAILED and row.end is not None and (row.node, row.end) not in known:
-            cause = get_failure_cause(row.desc, row.evidence)
-            interruptions.append(
-                Interruption(FAILURE, cause, row.end, node=row.node, order=row.order, begun_at=row.begin)
-            )
+    """Return a task's interruptions, oldest first."""
+    interruptions = await load_interruptions(service.store.database, task.id)
     return sorted(
         (
             interruption if interruption.until else replace(interruption, until=_find_end_time(interruption, task))
@@ -46,22 +34,6 @@ def _find_end_time(interruption: Interruption, task: Task) -> datetime | None:
         return None
     later = (row.begin for row in task.steps if row.begin is not None and row.begin > interruption.at)
     return min(later, default=None if interruption.kind == FAILURE else task.ended_at)
-
-
-def describe_interruption(interruption: Interruption) -> str:
-    """Return an interruption's line in the task history."""
-    if interruption.kind == FAILURE:
-        where = SubStep(interruption.order or 0).title.lower()
-        return text(
-            "{} failed during {}: {}", as_node_name(interruption.node or ""), where, as_message(interruption.reason)
-        )
-    if interruption.until is None:
-        return as_message(to_sentence(f"waiting for {interruption.reason}"))
-    lasted = format_timespan((interruption.until - interruption.at).total_seconds())
-    if interruption.kind == WaitKind.WINDOW:
-        return text("Waited {} for the maintenance window", lasted)
-    verb = "Paused, and waited" if interruption.kind == WaitKind.PAUSE else "Waited"
-    return text("{} {} for {}", verb, lasted, as_message(interruption.reason))
 
 
 def build_interruption_segments(

@@ -236,10 +236,10 @@ async def _load_path_request(service: Service, task: Task) -> list[AuditRecord]:
 
 
 def _to_audit_record(row: AuditRow) -> AuditRecord:
-    return AuditRecord(row.at, _describe_actor(row), row.action, row.outcome == ACCEPTED)
+    return AuditRecord(row.at, describe_actor(row), row.action, row.outcome == ACCEPTED)
 
 
-def _describe_actor(row: AuditRow) -> str:
+def describe_actor(row: AuditRow) -> str:
     """Return a user's name. Access keys have no names, so the text says what the ID is."""
     name = format_actor(row)
     return f"access key {name}" if name == row.actor and name.isalnum() and name.isupper() else name

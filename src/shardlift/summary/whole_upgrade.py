@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 
 from shardlift.engine.snapshot_search import SnapshotSearch
 from shardlift.model import ObservedSnapshot, SubStep, Task, TaskKind, TaskStatus, UpgradePath, UpgradePathStatus
@@ -37,6 +38,11 @@ class WholeUpgrade:
     def completing_tasks(self) -> list[Task]:
         """The tasks that have upgraded all nodes, or will after an approval."""
         return [task for task in self.tasks if task.status in {TaskStatus.RUNNING, TaskStatus.SUCCESS}]
+
+
+def measure_duration_s(hops: Sequence[Task], now: datetime) -> float:
+    """Return the time from the first node of the first hop to the end of the last, or until `now`."""
+    return ((hops[-1].ended_at or now) - (hops[0].begun_at or hops[0].created_at)).total_seconds()
 
 
 async def load_whole_upgrade(service: Service, state: ClusterState) -> WholeUpgrade | None:

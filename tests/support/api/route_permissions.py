@@ -37,6 +37,7 @@ _ROUTES = {
         GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events; GET A/groups/{group_id}
         GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
         GET A/status; GET A/clusters/{cluster}/status; GET A/tasks/{task_id}/status
+        GET /tasks/{task_id}/rejection
         GET A/tasks/{task_id}/report; GET A/tasks/{task_id}/nodes; GET A/tasks/{task_id}/nodes/{node}
         GET A/images; GET A/images/{image}; GET A/keys; GET A/agencies; GET A/audit; GET A/faults; GET /metrics""",
     "share the web UI": """

@@ -1,15 +1,14 @@
 """Tests that a task report includes the failures and waits that a retry or resume overwrites."""
 
 import re
-from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
-from shardlift.model import StepStatus, SubStep, Wait, WaitKind, make_pause_wait
+from shardlift.model import SubStep, Wait, WaitKind, make_pause_wait
 from shardlift.store.journal import Journal
-from shardlift.summary.interruptions import list_task_interruptions, overlay_segments
+from shardlift.summary.interruptions import overlay_segments
 from shardlift.summary.node_timing import TimelineSegment
 from tests.support.api.api_project import NEW, ApiProject
 from tests.support.api.web_ui_client import sign_in_with_token
@@ -46,9 +45,9 @@ def test_cli_report_lists_each_failed_attempt_with_cause(shardlift, tmp_path: Pa
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_report_lists_each_wait_once_and_includes_legacy_failures(world: ApiProject, wording) -> None:
+async def test_report_lists_each_wait_once(world: ApiProject, wording) -> None:
     task, service = await world.start_upgrade(), world.service
-    first, second, *_ = task.total
+    first = task.total[0]
     async with service.leases.hold(world.cluster.id) as lease:
         journal = Journal(service.store.database, lease)
         await journal.start_step(task.id, first, 0, service.clock.now() - timedelta(minutes=1))
@@ -66,12 +65,7 @@ async def test_report_lists_each_wait_once_and_includes_legacy_failures(world: A
     page = await (await sign_in_with_token(world.api, world.credentials.token)).get(f"/tasks/{task.id}/report")
     assert extract_history(page.text) == extract_history(report["html"])
     waits = extract_history(page.text)[2:]  # after the start of the task and of its first node
-    assert len(waits) == 3
-    assert [re.sub(r"[\d.]+ m?s ", "", line) for line in waits] == wording
-
-    row = replace(task.get_node_steps(second)[1], status=StepStatus.FAILED, desc="no room", end=service.clock.now())
-    *_, failure = await list_task_interruptions(service, replace(task, steps=(row,)))
-    assert (failure.node, failure.reason, failure.until) == (second, "no room", None)
+    assert [line.partition(" after ")[0] for line in waits] == wording
 
 
 @pytest.mark.asyncio(loop_scope="session")

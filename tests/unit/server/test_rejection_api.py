@@ -33,7 +33,7 @@ async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject
     response = await browser.submit_form(f"/tasks/{task.id}/do/reject")
     await working
     await runner.finish_pending_work()
-    assert response.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
+    assert (await browser.get(response.headers["location"])).headers["location"] == f"/tasks/{task.rejection_id}"
     assert (await service.load_task(task.rejection_id)).status is TaskStatus.SUCCESS
     assert (await browser.get(f"/tasks/{task.id}/history")).text.count(" started<") == 2, "the task and one node"
     shown = (await world.call("GET", f"/api/v1/tasks/{task.id}", {"summary": True})).json()

@@ -25,7 +25,6 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.finding import FindingTag
-from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.model.time_series import LoadCounters, Point, TimeSeries
 from shardlift.polling.canary import CanaryComparison, select_logs_since_start
 from shardlift.polling.monitor import ClusterReading
@@ -33,7 +32,6 @@ from shardlift.server.web.live import diff_lines
 from shardlift.server.web.rendering import render_content
 from shardlift.server.web.views.action_menu import list_menu_actions
 from shardlift.server.web.views.cluster import build_node_rows, compare_canary_metrics, highlight_cause
-from shardlift.server.web.views.history import build_timeline
 from shardlift.server.web.views.markup import render_message_html
 from shardlift.server.web.views.nodes import build_task_chart, extract_node_numbers
 from shardlift.server.web.views.overview import build_overview
@@ -376,10 +374,3 @@ def test_abort_dialog_does_not_count_failed_node_as_unchanged(wording) -> None:
 def test_pending_node_is_shown_as_waiting() -> None:
     state = make_cluster_state(SubStep.NODE_START)
     assert build_task_chart(state, state.task).lanes[-1].state_label == "waiting"
-
-
-def test_timeline_does_not_report_that_failed_node_started() -> None:
-    state = make_cluster_state(10, status=TaskStatus.FAILED, ended_at=START)
-    failure = Interruption(FAILURE, "it exited", state.now, node=ONE, order=SubStep.NODE_START, begun_at=START)
-    texts = [str(entry.text) for entry in build_timeline(state, state.task, (), [failure])]
-    assert {text for text in texts if text.endswith(f"{ONE} started")} == {f"The upgrade of {ONE} started"}

@@ -1,12 +1,11 @@
 """Template context and downloadable reports for tasks and comparisons, used by the web UI and native API."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.messages.formatting import format_duration
 from shardlift.model import Cluster, Task
 from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
@@ -16,6 +15,7 @@ from shardlift.planning.estimates.initial_estimate import estimate_batch_duratio
 from shardlift.server.web.rendering import PageContent, render_content, render_standalone_html
 from shardlift.server.web.views import history
 from shardlift.server.web.views.nodes import build_task_chart
+from shardlift.server.web.views.timeline import load_path_timeline, load_timeline
 from shardlift.service.service import Service
 from shardlift.store.journal import load_undo_log
 from shardlift.summary import state_loader, summaries
@@ -23,7 +23,8 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_job
 from shardlift.summary.interruptions import build_interruption_segments, list_task_interruptions
 from shardlift.summary.phase import Phase
-from shardlift.summary.wording import text
+from shardlift.summary.whole_upgrade import measure_duration_s
+from shardlift.summary.wording import format_timespan
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +43,7 @@ async def build_task_context(
     records = await summaries.load_task_audit_records(service, task)
     changes = await load_undo_log(service.store.database, task.id)
     interruptions = await list_task_interruptions(service, task)
+    requesters = [record.actor for record in records if record.is_start_request]
     estimates_s: tuple[float, ...] = ()
     if state.phase is Phase.WINDOW and task.begun_at is None:
         node_s = await estimate_node_duration_s(service.store, state.cluster)
@@ -61,8 +63,8 @@ async def build_task_context(
             state, task, estimates_s, over=build_interruption_segments(task, interruptions, state.now)
         ),
         "interruptions": interruptions,
-        "timeline": history.build_timeline(state, task, records, interruptions),
-        "task_options": list(history.describe_task_options(task)),
+        "timeline": await load_timeline(service, state.cluster, task),
+        "task_options": [*(("Started by", actor) for actor in requesters[-1:]), *history.describe_task_options(task)],
         "changes": changes,
         "settings": history.describe_setting_changes(task, changes),
         "diffs": history.group_config_diffs(task),
@@ -73,34 +75,22 @@ async def build_task_report(service: Service, task: Task) -> TaskReport:
     """Build a report of the task's current state."""
     state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
     values = await build_task_context(service, state, state.task or task)
-    values |= await _add_earlier_hops(service, state, state.task or task, values["timeline"])
+    values |= await _describe_path(service, state, state.task or task)
     html = render_standalone_html(render_content("history.html", **values, report=True))
     return TaskReport(f"{state.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])
 
 
-async def _add_earlier_hops(
-    service: Service, state: ClusterState, task: Task, timeline: Sequence[history.HistoryEntry]
-) -> dict[str, object]:
-    """Return the timeline, the previous versions and the duration of the task's upgrade path, up to this task."""
-    hops = state.path.hops[: (state.path.find_hop_number(task.id) or 1) - 1] if state.path else ()
-    earlier = [await service.load_task(hop.task_id) for hop in hops if hop.task_id]
-    timelines = []
-    for hop in earlier:
-        past = replace(state, task=hop, target=state_loader.find_target_image(service, state.cluster, hop.image_id))
-        records = await summaries.load_task_audit_records(service, hop)
-        timelines.append(history.build_timeline(past, hop, records, await list_task_interruptions(service, hop)))
-    labeled = [
-        replace(entry, text=text("Hop {}: {}", number, entry.text))
-        for number, entries in reversed(list(enumerate([*timelines, timeline], 1)))
-        for entry in entries
-    ]
-    return {
-        "timeline": labeled if earlier else timeline,
-        "previous_versions": [node.from_version for hop in (*earlier, task) for node in hop.plan.nodes],
-        "path_duration": format_duration(((task.ended_at or state.now) - earlier[0].created_at).total_seconds())
-        if earlier
-        else "",
+async def _describe_path(service: Service, state: ClusterState, task: Task) -> dict[str, object]:
+    """Return the previous versions, and the timeline and duration of the task's upgrade path up to this task."""
+    path = state.path
+    hops = path.hops[: (path.find_hop_number(task.id) or 1) - 1] if path else ()
+    tasks = [*[await service.load_task(hop.task_id) for hop in hops if hop.task_id], task]
+    took_s = measure_duration_s(tasks, state.now)
+    values = {
+        "previous_versions": [node.from_version for hop in tasks for node in hop.plan.nodes],
+        "path_duration": format_timespan(took_s) if hops else "",
     }
+    return values | ({"timeline": await load_path_timeline(service, state.cluster, path, tasks)} if path else {})
 
 
 def render_comparison(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> PageContent:

@@ -15,7 +15,7 @@ from shardlift.operations import Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
-from shardlift.server.web.routes.jobs import OperationPage, track_operation
+from shardlift.server.web.routes.operations import OperationPage, track_operation
 from shardlift.server.web.routes.tasks import build_card_context, render_actions_page
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import build_node_rows

@@ -112,7 +112,7 @@ async def reject(visit: VisitorDep, task_id: str) -> Response:
         await visit.service.reject(task.id)
     except RefusedError as error:
         raise await _make_stale_page_error(visit, task.id) or error from None
-    return redirect_after_change(visit, f"/tasks/{await _wait_for_rejection_task(visit.service, task.id)}")
+    return redirect_after_change(visit, f"/tasks/{task.id}/rejection")
 
 
 @router.post("/tasks/{task_id}/do/fail")
@@ -134,7 +134,7 @@ async def control_task(visit: VisitorDep, task_id: str, action: str) -> Response
     except RefusedError as error:
         raise await _make_stale_page_error(visit, task.id) or error from None
     if refusal is None and action == Control.ABORT and task.has_undecided_canary:
-        here = f"/tasks/{await _wait_for_rejection_task(visit.service, task.id)}"
+        here = f"/tasks/{task.id}/rejection"
     return refusal or redirect_after_change(visit, here)
 
 
@@ -167,16 +167,19 @@ async def _apply_control(
     return None
 
 
-async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
-    """Wait for the task that reverts the canary to start, and return its ID.
+@router.get("/tasks/{task_id}/rejection")
+@authorize_as(Service.wait_for_task_change)
+async def follow_rejection(visit: VisitorDep, task_id: str) -> Response:
+    """Wait briefly for the task that reverts the canary, and open it, or else the upgrade.
 
-    If the wait times out, return the ID of the upgrade task instead.
+    The request that rejects does not wait, because its audit record would then follow the end of the upgrade.
     """
-    task = await service.load_task(task_id)
+    service, task = visit.service, await visit.load_task(task_id)
     deadline_s = service.clock.elapsed_s() + _REJECTION_WAIT_S
     while task.status is TaskStatus.RUNNING and (left_s := deadline_s - service.clock.elapsed_s()) > 0:
-        task = await service.wait_for_task_change(task_id, task.revision, left_s)
-    return task.rejection_id if task.rejected and task.status is not TaskStatus.RUNNING else task_id
+        task = await service.wait_for_task_change(task.id, task.revision, left_s)
+    has_started = task.rejected and task.status is not TaskStatus.RUNNING
+    return redirect_after_change(visit, f"/tasks/{task.rejection_id if has_started else task.id}")
 
 
 async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError | None:

@@ -18,7 +18,7 @@ from shardlift.operations import Operations, Progress
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
-from shardlift.server.web.routes.jobs import OperationPage, get_operation_page, track_operation
+from shardlift.server.web.routes.operations import OperationPage, get_operation_page, track_operation
 from shardlift.server.web.routes.upgrades import FIELDS, build_upgrade_form, parse_upgrade_form
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change

@@ -23,7 +23,7 @@ from shardlift.planning.estimates.initial_estimate import estimate_batch_duratio
 from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import POLICY_CHECKBOXES, Form
 from shardlift.server.web.rendering import PageContent, render_content, render_full_page
-from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.routes.operations import start_task
 from shardlift.server.web.slow_pages import serve_check_page
 from shardlift.server.web.views.nodes import build_plan_chart
 from shardlift.server.web.visitors import Visitor, VisitorDep

@@ -25,7 +25,7 @@ from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeReq
 from shardlift.model.values import InvalidValueError, addresses
 from shardlift.planning.allocation.limits import detect_zone_attribute
 from shardlift.server.web.forms import Form
-from shardlift.server.web.routes.jobs import OperationPage, track_operation
+from shardlift.server.web.routes.operations import OperationPage, track_operation
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.adoption import ClusterNameConflictError
 from shardlift.service.clusters.discovery import add_host_access, build_observed_cluster

@@ -10,7 +10,7 @@ from shardlift.errors import ShardliftError
 from shardlift.messages.quoting import to_printable
 from shardlift.server.web.forms import Form
 from shardlift.server.web.rendering import render_content, render_full_page
-from shardlift.server.web.routes.jobs import OperationPage, track_operation
+from shardlift.server.web.routes.operations import OperationPage, track_operation
 from shardlift.server.web.views.activity import format_audit_records
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.home.images import ImageFiles

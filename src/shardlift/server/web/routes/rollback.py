@@ -12,7 +12,7 @@ from shardlift.messages.formatting import format_release
 from shardlift.model import Task
 from shardlift.server.web.forms import Form
 from shardlift.server.web.rendering import render_content, render_full_page
-from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.routes.operations import start_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.tasks.rollback import RollbackService
 from shardlift.summary.logins import format_login_test_reminder

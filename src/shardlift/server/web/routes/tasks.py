@@ -22,6 +22,7 @@ from shardlift.server.web.reports import build_task_context, build_task_report
 from shardlift.server.web.views.action_menu import format_cli_equivalent, list_menu_actions
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import compare_canary_metrics, highlight_log_levels, select_log_excerpt
+from shardlift.server.web.views.hops import load_hop_rows
 from shardlift.server.web.visitors import Visitor, VisitorDep
 from shardlift.service.service import Service
 from shardlift.summary import state_loader, summaries
@@ -40,12 +41,11 @@ async def build_card_context(service: Service, state: ClusterState) -> dict[str,
 
     The context does not include the card's summary.
     """
-    hops = state.path.hops if state.path is not None and len(state.path.hops) > 1 else ()
     return {
         "cluster_state": state,
         "menu_actions": list_menu_actions(state),
         "cli_command": format_cli_equivalent(state),
-        "hops": [(hop, state_loader.find_target_image(service, state.cluster, hop.image_id)) for hop in hops],
+        "hops": await load_hop_rows(service, state),
         "rebuild_plan": await summaries.plan_old_index_rebuild(service, state),
         "group_id": state.path.group_id if state.path is not None and state.path.group_size > 1 else None,
     }

@@ -27,7 +27,7 @@ from shardlift.server.web.rendering import (
     render_full_page,
     render_standalone_html,
 )
-from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.routes.operations import start_task
 from shardlift.server.web.slow_pages import serve_check_page
 from shardlift.server.web.views.history import LIMITS, STRATEGIES, describe_planned_options
 from shardlift.server.web.views.nodes import build_plan_chart

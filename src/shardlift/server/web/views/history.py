@@ -1,31 +1,12 @@
 """View models for a task's history and policy."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from collections.abc import Collection, Iterator, Sequence
 
 from shardlift.model import Image, Plan, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus, Version, WaitKind
-from shardlift.model.interruption import FAILURE, Interruption
-from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.journal import SettingChange
-from shardlift.summary.activity import describe_audit_action
-from shardlift.summary.cluster_state import ClusterState
-from shardlift.summary.data import AuditRecord, SummaryState
-from shardlift.summary.interruptions import describe_interruption
 from shardlift.summary.policy_summary import describe_policy
-from shardlift.summary.wording import NOUNS, as_node_name, as_quantity, format_count, format_timespan, join_text, text
+from shardlift.summary.wording import NOUNS, as_node_name, as_quantity, format_count, join_text, text
 
-_ACTIONS = {
-    "approve": "approved the canary",
-    "reject": "rejected the canary",
-    "pause": "requested a pause",
-    "resume": "resumed the task",
-    "retry": "retried the task",
-    "abort": "aborted the task",
-    "policy": "changed maintenance windows or gates",
-    "finalize": "deleted the rollback data",
-    "fault.add": "injected a failure into the next node",
-}
 STRATEGIES = {
     Strategy.AUTO: ("Stays in place where that is safe", "Shardlift decides for each node"),
     Strategy.IN_PLACE: ("Stays on the node", "Fastest"),
@@ -41,86 +22,12 @@ LIMITS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class HistoryEntry:
-    """An entry in a task's history."""
-
-    at: datetime
-    state: SummaryState
-    text: str
-
-
 def format_task_title(task: Task, target: Image | None) -> str:
     """Name a task in its cluster's history. After an earlier attempt, some nodes can be on the target already."""
     if task.kind is not TaskKind.UPGRADING or target is None:
         return NOUNS[task.kind].capitalize()
     oldest = min((Version.parse(node.from_version) for node in task.plan.nodes if node.from_version), default=None)
     return f"Upgrade to {target.version}" if oldest in {None, target.version} else f"{oldest} to {target.version}"
-
-
-def build_timeline(
-    state: ClusterState, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
-) -> list[HistoryEntry]:
-    """Return a task's history, newest first: the work on each node, failures, and operator actions."""
-    noun = NOUNS[task.kind]
-    entries = []
-    for record in records:
-        action = f"started the {noun}" if record.is_start_request else _ACTIONS.get(record.action)
-        attempt = f"tried to {describe_audit_action(record.action)}"
-        message = text(
-            "{} {}", record.actor, (action or attempt) if record.accepted else f"{attempt}, but Shardlift refused"
-        )
-        entries.append(
-            HistoryEntry(
-                task.created_at if record.is_start_request else record.at,
-                SummaryState.UNKNOWN if record.accepted else SummaryState.TROUBLE,
-                message,
-            )
-        )
-    if not any(entry.at == task.created_at for entry in entries):
-        entries.append(HistoryEntry(task.created_at, SummaryState.RUNNING, f"The {noun} started"))
-    new = f"is running {state.target.version}" if state.target and task.kind in IMAGE_CHANGING_KINDS else "is done"
-    for row in (row for row in task.steps if row.begin is not None):
-        begin = task.get_node_steps(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
-        if row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            entries.append(
-                HistoryEntry(
-                    row.begin, SummaryState.RUNNING, text("The {} of {} started", noun, as_node_name(row.node))
-                )
-            )
-        elif begin is not None and (done_at := row.done_at) is not None:
-            duration = format_timespan((done_at - begin).total_seconds())
-            entries.append(
-                HistoryEntry(done_at, SummaryState.OK, text("{} {}, after {}", as_node_name(row.node), new, duration))
-            )
-    for interruption in interruptions:
-        started = HistoryEntry(
-            interruption.begun_at or interruption.at,
-            SummaryState.RUNNING,
-            text("The {} of {} started", noun, as_node_name(interruption.node or "")),
-        )
-        entries += [started] if interruption.begun_at and started not in entries else []
-        if task.rejected and interruption.kind == FAILURE and interruption.until is None:
-            continue  # the rejection has ended this sub-step
-        entries.append(
-            HistoryEntry(
-                interruption.at,
-                SummaryState.TROUBLE if interruption.kind == FAILURE else SummaryState.WAITING,
-                describe_interruption(interruption),
-            )
-        )
-    if task.ended_at is not None:
-        entries.append(HistoryEntry(task.ended_at, *_describe_end(task)))
-    return sorted(entries, key=lambda entry: entry.at, reverse=True)
-
-
-def _describe_end(task: Task) -> tuple[SummaryState, str]:
-    noun = NOUNS[task.kind]
-    if task.status is TaskStatus.SUCCESS:
-        return SummaryState.OK, f"The {noun} finished"
-    if task.rejected:
-        return SummaryState.UNKNOWN, f"The {noun} ended, because its canary was rejected"
-    return SummaryState.TROUBLE, f"The {noun} stopped"
 
 
 def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
