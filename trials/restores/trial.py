@@ -1,5 +1,6 @@
 """A trial in which an operator restores indices from a snapshot that is days old, and then leaves them to ISM."""
 
+import random
 from collections.abc import Collection, Mapping
 from copy import deepcopy
 from pathlib import Path
@@ -9,24 +10,55 @@ from shardlift.model.restore import NO_INDICES, RestoreOptions, RestoreReport
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.service.service import Service
 from shardlift.simulator import ism, snapshots
+from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.index_creation import find_write_index
+from shardlift.simulator.interceptors import NullInterceptor
 from shardlift.simulator.ism_steps import get_age_ms
+from shardlift.summary.data import SummaryState
+from shardlift.summary.state_loader import load_cluster_state
+from shardlift.summary.summaries import summarize_cluster
 from trials.ism_policies import send_ism_requests
+from trials.process import KilledError
 from trials.restores.cluster import DAY_S, RETENTION_DAYS, create_indices, pass_time
 from trials.scenario import ScenarioNode, TrialScenario, flip_coin
 from trials.trial import Trial
 
 FIRST_RESTORE_SEED = 8_000_000
+_FIRST_KILL_SEED = 8_001_000
 _NODES = (ScenarioNode(("cluster_manager", "data", "ingest"), "zone-a", 2.0),) * 3
 _SNAPSHOT = "saved"
 _SETTLE_S = 60.0
+_KILL_POINTS_MAX = 24
+
+
+class _Killer(NullInterceptor):
+    """Kills the caller at a random request or response, from the first change of an index on."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._points_left = rng.randint(0, _KILL_POINTS_MAX)
+        self._has_begun = False
+
+    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
+        del effect
+        self._has_begun |= call in {"close_index", "begin_restore"}
+        self._count(f"before {call} {where}")
+
+    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
+        if effect:
+            self._count(f"after {call} {where}")
+
+    def _count(self, point: str) -> None:
+        self._points_left -= self._has_begun
+        if self._points_left == -1:
+            raise KilledError(point)
 
 
 class RestoreTrial(Trial):
     """The operator restores deleted indices, overwrites existing ones, or restores under new names.
 
-    One snapshot in five is not Shardlift's, so that the policies of its indices are unknown.
+    One snapshot in five is not Shardlift's, so that the policies of its indices are unknown. From
+    `_FIRST_KILL_SEED` on, the restore is killed.
     """
 
     def __init__(self, seed: int, home: Path, template: Path) -> None:
@@ -91,19 +123,50 @@ class RestoreTrial(Trial):
         forbidden = self.world.surroundings.forbidden
         forbidden.update(self.rng.choice(((), (), (), ("ism_add",), ("ism_change_policy",), ("put_index_settings",))))
         self.invariants.log_event(f"a person restores {names}: {mode}; {self._is_own_snapshot=}; {forbidden=}")
-        started = await service.restores.start_restore(
-            self.cluster,
-            _SNAPSHOT,
-            indices=",".join(names),
-            renaming=RenamePattern.from_template("restored-*" if mode == "rename" else ""),
-            options=RestoreOptions(replace=mode == "replace", confirm=self.cluster.name),
-        )
-        self._restored = {new: old for old, new in started.plan.indices.items()}
-        self._record_report(started.report)
+        renaming = RenamePattern.from_template("restored-*" if mode == "rename" else "")
+        options = RestoreOptions(replace=mode == "replace", confirm=self.cluster.name)
+        doomed = self._build_doomed_service(service) if self.scenario.seed >= _FIRST_KILL_SEED else service
+        try:
+            started = await doomed.restores.start_restore(
+                self.cluster, _SNAPSHOT, indices=",".join(names), renaming=renaming, options=options
+            )
+            self._restored = {new: old for old, new in started.plan.indices.items()}
+            self._record_report(started.report)
+        except KilledError as point:
+            self.kills += 1
+            self.invariants.log_event(f"KILLED {point}")
+            await self._recover(service)
+            self._restored = {new: old for old in names if (new := renaming.apply(old)) in self.world.restores}
         await self.clock.sleep(_SETTLE_S)
         if forbidden:
             forbidden.clear()
             await self._complete_restore(service)
+
+    def _build_doomed_service(self, service: Service) -> Service:
+        backend = SimBackend(self.world, self.images, _Killer(self.rng))
+        return Service(service.store.database, backend, self.settings, self.clock, "doomed")
+
+    async def _recover(self, service: Service) -> None:
+        """Check what `status` says after the kill. Then a server or the printed command completes the restore."""
+        await self.clock.sleep(self.rng.choice((0, 30, 5 * 3600)))
+        state = await load_cluster_state(service, self.cluster, fresh_s=0)
+        status = await summarize_cluster(service, state, may_act=True, may_rebuild=True)
+        if status.state is not SummaryState.NEEDS_OPERATOR:
+            self.invariants.report_violation(f"status needs no operator: {status.sentence}")
+        printed = " ".join(step.command for step in status.steps)
+        if unnamed := [name for name in self._list_closed() if name not in printed]:
+            self.invariants.report_violation(f"status does not name the closed indices {unnamed}")
+        if flip_coin(self.rng, 0.5):
+            await self._complete_restore(service)
+        else:
+            await service.create_runner().finish_pending_work()
+            for record in (await load_cluster_state(service, self.cluster)).restores.completed:
+                self._record_report(record.report)
+        if closed := self._list_closed():
+            self.invariants.report_violation(f"{closed} are still closed")
+
+    def _list_closed(self) -> list[str]:
+        return [name for name, index in self.world.indices.items() if index.closed]
 
     async def _complete_restore(self, service: Service) -> None:
         renaming = RenamePattern.from_template("")
@@ -132,7 +195,7 @@ class RestoreTrial(Trial):
         await self._pass_day(restored.keys())
         for name in restored.keys() - world.indices.keys():
             report(f"{name} was deleted within a day of its restore")
-        suspended = [entry for report in self._reports for entry in report.suspended]
+        suspended = dict.fromkeys(entry for report in self._reports for entry in report.suspended)
         for entry in suspended:
             send_ism_requests(world, entry.resume)
         resumed = deepcopy(world.surroundings.ism_jobs)

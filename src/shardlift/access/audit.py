@@ -20,6 +20,8 @@ ACCEPTED = "accepted"
 REFUSED = "refused"
 FAILED = "failed"
 SIGN_IN = "sign_in"
+PREVIEW = "preview"
+"""The action of a request that only learns what it must confirm. Like any read, it has no record."""
 GROUP_PREFIX = "group "
 WITHOUT_SNAPSHOT = "without a snapshot"
 _SUBJECT_MAX = 128  # as in store/tables.py

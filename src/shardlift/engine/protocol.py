@@ -16,6 +16,7 @@ from shardlift.model import (
     MoveVerdict,
     Observation,
     ObservedHealth,
+    ObservedIndex,
     ObservedNode,
     ObservedRepository,
     ObservedSnapshot,
@@ -256,6 +257,9 @@ class RestoresApi(Protocol):
 
     async def list_names(self) -> Mapping[str, NameKind]:
         """Return the names of all indices, aliases and data streams."""
+
+    async def fetch_indices(self) -> tuple[ObservedIndex, ...]:
+        """Return all indices with their settings. There are none until the cluster has recovered its state."""
 
     async def fetch_placement_settings(self) -> Mapping[str, Mapping[str, str]]:
         """Return the allocation filters, shard counts and mount settings of all indices, as flat settings."""

@@ -19,6 +19,7 @@ from shardlift.engine.calls import (
     Call,
     Effect,
     Requester,
+    build_metadata_call,
     build_put_index_settings_call,
     build_recoveries_call,
     join_fields,
@@ -30,7 +31,7 @@ from shardlift.engine.graveyard import GRAVEYARD, parse_deletion_times
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
-from shardlift.model import EngineKind
+from shardlift.model import EngineKind, ObservedIndex
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.ism import ISM_OFF
 from shardlift.model.restore import (
@@ -140,6 +141,9 @@ class RestRestores:
 
     async def list_names(self) -> Mapping[str, NameKind]:
         return await self._fetch(NAMES, parse_names)
+
+    async def fetch_indices(self) -> tuple[ObservedIndex, ...]:
+        return await self._fetch(build_metadata_call(templates=False), parsers.parse_indices)
 
     async def fetch_placement_settings(self) -> Mapping[str, IndexSettings]:
         return await self._fetch(PLACEMENTS, parse_placement_settings)

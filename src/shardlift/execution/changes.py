@@ -145,7 +145,8 @@ class ChangeSender:
             await clock.sleep(pause_s)
             pause_s = min(2 * pause_s, _POLL_INTERVAL_LAST_S)
         if not is_settled:
-            _log.warning("an unanswered request was not applied; undo it if it arrives later", request=change.action)
+            # Another sender's change may have no visible result, or an operator may have undone it since.
+            _log.warning("an unanswered request shows no result; undo it if it arrives later", request=change.action)
             self.lost.append(change)
         await self.pending.remove(change_id)
         if is_reported:
@@ -176,4 +177,4 @@ async def _has_result(engine: Engine, result: ChangeResult | None) -> bool:
             return await engine.indices.fetch_rollover_time_ms(index) is not None
         case IndexResult():
             return result.matches(await engine.indices.fetch_index(result.index))
-    return False
+    return result is not None and result.matches(await engine.restores.list_names())

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardlift.model.reindexing import IndexBody
+from shardlift.model.restore import NameKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +44,27 @@ class RolloverResult:
 
 
 @dataclass(frozen=True, slots=True)
+class ClosingResult:
+    """All of these indices are closed, or all are open."""
+
+    indices: tuple[str, ...]
+    closed: bool
+
+    def matches(self, kinds: Mapping[str, NameKind]) -> bool:
+        return all(kinds.get(index) is (NameKind.CLOSED if self.closed else NameKind.INDEX) for index in self.indices)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreResult:
+    """One of these indices is open. The engine has then restored all of them, or refuses to restore any."""
+
+    restored: tuple[str, ...]
+
+    def matches(self, kinds: Mapping[str, NameKind]) -> bool:
+        return any(kinds.get(index) is NameKind.INDEX for index in self.restored)
+
+
+@dataclass(frozen=True, slots=True)
 class IndexResult:
     """An index exists with the given properties, or no longer exists.
 
@@ -69,7 +91,9 @@ class IndexResult:
         )
 
 
-ChangeResult = SettingResult | VotingResult | SnapshotResult | RolloverResult | IndexResult
+ChangeResult = (
+    SettingResult | VotingResult | SnapshotResult | RolloverResult | ClosingResult | RestoreResult | IndexResult
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,13 +1,14 @@
 """The steps that complete a snapshot restore after the engine has accepted it.
 
 They handle lifecycle policies, templates, pipelines, scripts and aliases. Each step first checks what already exists in
-the target cluster. An interrupted restore can therefore be finished by a second restore that selects no indices (`-*`).
+the target cluster. So the next process can repeat them after a crash, as can a restore that selects no indices (`-*`).
 Only the indices in `store.unfinished_restores` have their policies changed.
 
 If a step fails, the restore still succeeds, and the failure is reported with its remedy.
 """
 
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from http import HTTPStatus
@@ -29,6 +30,7 @@ from shardlift.model.cluster_objects import (
 )
 from shardlift.model.restore import (
     NO_INDICES,
+    UNCHECKED,
     MissingDependency,
     ObjectName,
     RestoreReport,
@@ -50,13 +52,30 @@ from shardlift.planning.restore.lifecycle import DueIndex, list_indices_without_
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
 from shardlift.restores.policies import PolicyKeeper
+from shardlift.store.database import StoreError
+from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease
+from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.unfinished_restores import UnfinishedRestores
 
 _ILM_STEPS = "ILM steps of the restored indices"
 _FIRST_TYPELESS = Version(7, 0, 0)
 
 Names = Mapping[str, str]  # maps old names to new names
+
+
+async def load_saved_objects(
+    objects: SnapshotObjectStore, project_id: str, snapshot_uuid: str
+) -> tuple[ClusterObjects | None, list[str]]:
+    """Return the cluster objects that were saved with a snapshot, and a warning if they cannot be read."""
+    try:
+        return await objects.load(project_id, snapshot_uuid), []
+    except EncryptionError:
+        return None, ["the master key cannot decrypt the templates and aliases saved with this snapshot"]
+
+
+async def _ignore_report(_report: RestoreReport) -> None:
+    return None
 
 
 @dataclass
@@ -66,6 +85,7 @@ class RestoreFinisher:
     `saved_objects`: the objects saved with the snapshot; None if Shardlift did not take it.
     `oldest_node`: the target's node with the oldest version.
     `may_be_foreign`: the snapshot may come from a different cluster.
+    `note_report`: stores the changes that a second run would not report.
     """
 
     engine: Engine
@@ -76,12 +96,13 @@ class RestoreFinisher:
     saved_objects: ClusterObjects | None
     oldest_node: ObservedNode
     may_be_foreign: bool = False
+    note_report: Callable[[RestoreReport], Awaitable[None]] = _ignore_report
     _created: list[ObjectName] = field(default_factory=list)
     _missing: list[MissingDependency] = field(default_factory=list)
     _warnings: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._policies = PolicyKeeper(self.engine, self.lease, self._format_remedy)
+        self._policies = PolicyKeeper(self.engine, self.lease, self._format_remedy, self.note_report)
 
     async def run(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
@@ -94,7 +115,7 @@ class RestoreFinisher:
             return await self._complete(plan, contents, now, everything=everything)
         except (EngineError, FencedError) as error:
             unchecked = MissingDependency(
-                "dependency_check",
+                UNCHECKED,
                 self.snapshot,
                 f"cannot check templates, pipelines, policies and aliases: {error.message}",
                 advise("run `{}`", self._format_resume_command()),
@@ -148,7 +169,9 @@ class RestoreFinisher:
         await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
         self._warnings += self._collect_warnings(plan, saved, current)
         postponed = await self._continue_policies(fresh, current, now_ms)
-        await self.unfinished.remove(recorded.keys() - postponed)
+        await self.note_report(self._build_report())
+        with suppress(StoreError):  # the operator still needs the report
+            await self.unfinished.remove(recorded.keys() - postponed)
         not_needed = tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
         return replace(self._build_report(), not_needed=not_needed)
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
 
+from shardlift.access.audit import PREVIEW, set_audit_action
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.calls import NAMES_PER_CHANGE, split_names
@@ -28,7 +29,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
-from shardlift.model.changes import ClusterChange
+from shardlift.model.changes import ClosingResult, ClusterChange
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
@@ -42,15 +43,17 @@ from shardlift.planning.restore.safety_snapshot import (
 )
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
 from shardlift.planning.roles import is_data_node
+from shardlift.restores.recorder import RestoreRecorder
 from shardlift.snapshots.leftovers import delete_leftovers
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
+from shardlift.store.database import StoreError
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import SnapshotNote
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import Deadline
 
-_CLOSING_SUBJECT = "closing of indices"
+CLOSING_SUBJECT = "closing of indices"
 _POLL_S = 0.5
 _LOGIN_TIMEOUT_S = 60.0
 _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
@@ -68,14 +71,9 @@ def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
 
 async def set_indices_closed(changes: ChangeSender, indices: Sequence[str], *, closed: bool) -> None:
     """Close or open as many indices as fit in one request."""
-    restores = changes.engine.restores
-
-    async def is_applied() -> bool:
-        kinds = await restores.list_names()
-        return all(kinds.get(index) is (NameKind.CLOSED if closed else NameKind.INDEX) for index in indices)
-
-    change = ClusterChange(_CLOSING_SUBJECT, f"{'close' if closed else 'open'} {_format_indices(indices)}")
-    await changes.send(change, lambda: restores.set_closed(indices, closed=closed), is_applied)
+    action = f"{'close' if closed else 'open'} {_format_indices(indices)}"
+    change = ClusterChange(CLOSING_SUBJECT, action, ClosingResult(tuple(indices), closed))
+    await changes.send(change, lambda: changes.engine.restores.set_closed(indices, closed=closed))
 
 
 def _format_indices(indices: Sequence[str]) -> str:
@@ -131,6 +129,8 @@ class OverwriteGuard:
                 *warnings,
                 *warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards()),
             )
+            if not confirm:
+                set_audit_action(PREVIEW)
             raise UsageError(
                 ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
                 field="confirm",
@@ -192,19 +192,22 @@ class OverwriteGuard:
         return sorted((index for index in primaries if not index.startswith(".")), key=primaries.__getitem__)[:1]
 
     @asynccontextmanager
-    async def close_replaced_indices(self) -> AsyncIterator[None]:
+    async def close_replaced_indices(self, recorder: RestoreRecorder) -> AsyncIterator[None]:
         """Close the indices to replace. Reopen them after an error."""
         closed: list[list[str]] = []
+        await recorder.note_closing(self.plan.replaced)
         try:
             open_indices = (entry for entry in self.plan.replaced if self.existing_names[entry] is NameKind.INDEX)
             for batch in split_names(open_indices, NAMES_PER_CHANGE):
                 await self._close_indices(batch, closed)
             yield
         except ShardliftError as error:
-            if stuck := [batch for batch in closed if not await self._reopen_indices(batch)]:
-                requests = (format_open_request(batch) for batch in stuck)
-                names = _format_indices([index for batch in stuck for index in batch])
-                error.remedy = advise("{} may still be closed: {}", names, join_remedies(" and ", requests))
+            stuck = [batch for batch in closed if not await self._reopen_indices(batch)]
+            names = [index for batch in stuck for index in batch]
+            await recorder.note_open({*self.plan.replaced}.difference(names))
+            if stuck:
+                requests = join_remedies(" and ", map(format_open_request, stuck))
+                error.remedy = advise("{} may still be closed: {}", _format_indices(names), requests)
             raise
 
     async def wait_for_security_index(self) -> tuple[str, ...]:
@@ -251,7 +254,11 @@ class OverwriteGuard:
 
     async def _reopen_indices(self, indices: Sequence[str]) -> bool:
         try:
-            await set_indices_closed(self.changes, indices, closed=False)
+            try:
+                await set_indices_closed(self.changes, indices, closed=False)
+            except StoreError:  # a full state directory must not keep the application's indices closed
+                self.lease.check()
+                await self.engine.restores.set_closed(indices, closed=False)
         except EngineError, FencedError:
             return False
         return True

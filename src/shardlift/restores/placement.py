@@ -106,10 +106,11 @@ class PlacementCorrector:
     def _engine(self) -> Engine:
         return self.changes.engine
 
-    async def run(self, *, resumes: bool = False) -> RestoreReport:
+    async def run(self, *, resumes: bool = False, only: Collection[str] | None = None) -> RestoreReport:
         """Check the indices that the engine has accepted.
 
         `resumes`: check all indices that come from the snapshot instead, to complete an interrupted restore.
+        `only` limits those.
         """
         plan, cluster = self.submitter.plan, self.submitter.target
         names = {plan.indices[old] for old in self.submitter.accepted if old in plan.indices}
@@ -118,6 +119,7 @@ class PlacementCorrector:
         try:
             if resumes:
                 names = {*await self._fetch_progress()}
+                names = names if only is None else names.intersection(only)
                 put_back = await self._find_unfinished_streams(names)
             warnings = await self._correct(names, put_back) if names else []
         except ShardliftError as error:
@@ -188,6 +190,7 @@ class PlacementCorrector:
     async def _repeat_indices(self, unmet: FiltersByIndex) -> None:
         old_names = {new: old for old, new in self.submitter.plan.indices.items()}
         closed = {}
+        await self.submitter.recorder.note_closing(unmet.keys() & old_names.keys())
         for name, filters in unmet.items():
             if name not in old_names:  # an earlier restore has created it, perhaps under a new name
                 self._report_unmet({name: filters}, None)
@@ -197,6 +200,7 @@ class PlacementCorrector:
                 closed[old_names[name]] = filters
             except EngineError as error:
                 self._report_unmet({name: filters}, error)
+                await self.submitter.recorder.note_open([] if error.is_retryable else [name])
         for part in split_restore(closed, {}, closed):
             await self._repeat(
                 part, {self.submitter.plan.indices[old]: closed[old] for old in part.names}, is_closed=True

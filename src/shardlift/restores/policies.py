@@ -15,7 +15,7 @@ from shardlift.model import ClusterSettings
 from shardlift.model.cluster_objects import ILM_POLICY, INDEXING_COMPLETE, ClusterObjects
 from shardlift.model.ism import ISM_OFF, ROLLOVER_SKIP, IsmResumption
 from shardlift.model.reindexing import BLOCK_RECORD, UNBLOCKING
-from shardlift.model.restore import MissingDependency, Suspension, UnmanagedIndex
+from shardlift.model.restore import NOT_SUSPENDED, MissingDependency, RestoreReport, Suspension, UnmanagedIndex
 from shardlift.planning.ism_resumption import format_resume_requests
 from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.planning.restore.ism import IsmDecision
@@ -27,12 +27,14 @@ from shardlift.store.leases import Lease
 class PolicyKeeper:
     """Changes the policies of restored indices. `advise_repetition` returns the remedy for an error's status.
 
+    `note_report` stores a suspension before it is sent, because the index then no longer shows its policy.
     `unsafe_policies`: the ILM policies that would delete an index, each with the error of the failed suspension.
     """
 
     engine: Engine
     lease: Lease
     advise_repetition: Callable[[int | None], str]
+    note_report: Callable[[RestoreReport], Awaitable[None]]
     suspended: list[Suspension] = field(default_factory=list)
     unmanaged: list[UnmanagedIndex] = field(default_factory=list)
     missing: list[MissingDependency] = field(default_factory=list)
@@ -49,13 +51,13 @@ class PolicyKeeper:
         groups = defaultdict[frozenset[tuple[str, str | None]], list[DueIndex]](list)
         for entry in due:
             groups[frozenset(entry.suspension.items())].append(entry)
+        await self.note_report(RestoreReport(suspended=tuple(map(_describe_suspension, due))))
         for entries in groups.values():
             names, settings = [entry.index for entry in entries], entries[0].suspension
             error = await self._try_change(partial(self.engine.restores.put_settings, names, settings))
             for entry in entries:
                 if error is None:
-                    resume = request("PUT {}/_settings", entry.index, body=dict(entry.resumption))
-                    self.suspended.append(Suspension(entry.index, entry.policy, resume, (), entry.is_write_index))
+                    self.suspended.append(_describe_suspension(entry))
                     continue
                 self.unsafe_policies[entry.policy] = error
                 remedy = request("PUT {}/_settings", entry.index, body=dict(settings))
@@ -131,7 +133,7 @@ class PolicyKeeper:
 
     def _report_danger(self, index: str, policy: str, error: EngineError, remedy: str) -> None:
         reason = f"the policy {quote_name(policy)} may be about to delete it: {error.message}"
-        self.missing.insert(0, MissingDependency("lifecycle_suspension", index, reason, "immediately send " + remedy))
+        self.missing.insert(0, MissingDependency(NOT_SUSPENDED, index, reason, "immediately send " + remedy))
 
     async def _try_change(self, change: Callable[[], Awaitable[None]]) -> EngineError | None:
         self.lease.check()
@@ -140,3 +142,8 @@ class PolicyKeeper:
         except EngineError as error:
             return error
         return None
+
+
+def _describe_suspension(entry: DueIndex) -> Suspension:
+    resume = request("PUT {}/_settings", entry.index, body=dict(entry.resumption))
+    return Suspension(entry.index, entry.policy, resume, (), entry.is_write_index)

@@ -1,35 +1,55 @@
 """The order of a restore's changes, which may take several requests, and the combined report on them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
-from shardlift.messages.remedy import join_remedies
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model.restore import RestoreReport, SnapshotContents
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.restores.completion import RestoreFinisher
 from shardlift.restores.overwrite import OverwriteGuard
 from shardlift.restores.placement import PlacementCorrector
+from shardlift.restores.recorder import RestoreRecorder
 from shardlift.timing.clock import Clock
 
 
-@dataclass(frozen=True)
+@dataclass
 class RestoreSequence:
     """Carries out a planned and confirmed restore."""
 
     overwrite: OverwriteGuard
     corrector: PlacementCorrector
+    recorder: RestoreRecorder
     make_finisher: Callable[[], RestoreFinisher]
     contents: SnapshotContents
     clock: Clock
+    _is_completed: bool = False
 
-    async def submit(self, safety_snapshot: str | None) -> None:
+    async def run(self, warnings: Sequence[str]) -> RestoreReport:
+        """Restore, and return a report that includes `warnings`. What remains undone stays on record."""
+        await self.recorder.begin()
+        try:
+            await self._submit(self.recorder.record.safety_snapshot)
+            lockout = await self.overwrite.wait_for_security_index()
+            report = await self.complete(self.corrector.submitter.plan, everything=self.recorder.record.everything)
+        except ShardliftError as error:
+            error.remedy = join_remedies("; ", filter(None, (error.remedy, *await self._end()))) or None
+            raise
+        return replace(report, warnings=(*lockout, *warnings, *report.warnings, *await self._end()))
+
+    async def _end(self) -> tuple[str, ...]:
+        if await self.recorder.end(is_completed=self._is_completed):
+            return ()
+        return (advise("`shardlift status {}` shows what the restore has left to do", self.overwrite.target.name),)
+
+    async def _submit(self, safety_snapshot: str | None) -> None:
         """Send all requests. If one fails, complete the earlier ones first, so that no policy deletes their indices."""
         submitter = self.corrector.submitter
         try:
-            async with self.overwrite.close_replaced_indices():
+            async with self.overwrite.close_replaced_indices(self.recorder):
                 await submitter.submit(self.corrector.planned.parts, self.contents)
         except ShardliftError as error:
             saved = f"the replaced data is in the safety snapshot {safety_snapshot}"
@@ -52,18 +72,18 @@ class RestoreSequence:
 
         report = await finish()
         placed = await self.corrector.run(resumes=everything and not plan.names)
-        return _combine_reports(report, await finish() if self.corrector.has_repeated else report, placed)
+        if self.corrector.has_repeated:
+            report = (await finish()).add_earlier_changes(report)
+        self._is_completed = report.find_unchecked() is None
+        return combine_reports(report, placed)
 
 
-def _combine_reports(first: RestoreReport, latest: RestoreReport, placement: RestoreReport) -> RestoreReport:
-    """Combine what all runs of the finisher have done with what the latest one, and the filters, leave to do."""
+def combine_reports(objects: RestoreReport, placement: RestoreReport) -> RestoreReport:
+    """Combine the finisher's report with that on the filters."""
     return replace(
-        latest,
-        created=tuple(dict.fromkeys((*first.created, *latest.created))),
-        suspended=tuple(dict.fromkeys((*first.suspended, *latest.suspended))),
-        unmanaged=tuple(dict.fromkeys((*first.unmanaged, *latest.unmanaged))),
-        missing=(*latest.missing, *placement.missing),
-        warnings=(*placement.warnings, *latest.warnings),
+        objects,
+        missing=(*objects.missing, *placement.missing),
+        warnings=(*placement.warnings, *objects.warnings),
         dropped_filters=placement.dropped_filters,
     )
 

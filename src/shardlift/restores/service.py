@@ -1,13 +1,15 @@
 """Snapshot restores into the same cluster or another cluster of the project.
 
-The engine copies the shards and tracks the progress, so a restore continues if Shardlift exits.
+The engine copies the shards and tracks the progress, so a restore continues if Shardlift exits. For
+Shardlift's own part, see `recovery.py`.
 """
 
 import asyncio
 import math
+import uuid
 from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
@@ -37,11 +39,13 @@ from shardlift.model.restore import (
     RestoreReport,
     SnapshotContents,
 )
+from shardlift.model.restore_record import RestoreRecord
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.interruption import add_recovered_results
 from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.placement_messages import describe_dropped_filters
 from shardlift.planning.restore.plan import (
@@ -54,20 +58,22 @@ from shardlift.planning.restore.plan import (
 )
 from shardlift.planning.restore.remedies import warn_about_unfinished_copies
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
-from shardlift.restores.completion import RestoreFinisher
+from shardlift.restores.completion import RestoreFinisher, load_saved_objects
 from shardlift.restores.failures import explain_failures
 from shardlift.restores.index_files import check_index_files
 from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
 from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan_placement
+from shardlift.restores.recorder import RestoreRecorder
+from shardlift.restores.recovery import RestoreRecovery
 from shardlift.restores.sequence import RestoreSequence
 from shardlift.restores.submission import RESTORE_SUBJECT, RestoreSubmitter
 from shardlift.snapshots.listing import locate_snapshot
 from shardlift.snapshots.repository import resolve_repository
 from shardlift.snapshots.service import SnapshotService, lock_cluster
 from shardlift.snapshots.validation import validate_index_patterns
-from shardlift.store.encryption import EncryptionError
+from shardlift.store.database import StoreError
 from shardlift.store.journal import Journal
-from shardlift.store.leases import LeaseAcquirer
+from shardlift.store.leases import Lease, LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
 from shardlift.store.unfinished_restores import UnfinishedRestores
@@ -143,7 +149,7 @@ class SnapshotRestoreState:
 
     @property
     def status(self) -> RestoreStatus:
-        if any(index.left > index.failed for index in self.indices):
+        if any(index.is_running for index in self.indices):
             return RestoreStatus.RUNNING
         return RestoreStatus.FAILED if any(index.failed for index in self.indices) else RestoreStatus.SUCCESS
 
@@ -189,6 +195,7 @@ class RestoreService:
         self._clock = clock
         self._backend = backend
         self._hold_lease = hold_lease
+        self._recovery = RestoreRecovery(store, objects, backend, clock)
 
     @needs_permission(Permission.READ)
     async def list_restores(self, cluster: Cluster) -> RestoreOverview:
@@ -222,13 +229,19 @@ class RestoreService:
         EngineError.
         """
         set_audit_action("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
+        began_at = self._clock.now()
         options, indices = options or RestoreOptions(), ",".join(parse_comma_list(indices))
         if options.replace or options.global_state or options.feature_states:
             require_permission(Permission.OVERWRITE)
         validate_index_patterns(indices, limit_names=False)  # the command that undoes a restore names every index
         target = await self._store.load_cluster(into, source.project_id) if into else source
         set_audit_action("snapshot.restore", cluster_id=target.id)
-        snapshot, deletions = await self._fetch_source_snapshot(source, target, ref)
+        try:
+            snapshot, deletions = await self._fetch_source_snapshot(source, target, ref)
+        except ShardliftError as error:
+            if indices == NO_INDICES and options == RestoreOptions() and await self._list_records(target, ref):
+                return await self._complete_without_snapshot(target, ref, error)
+            raise
         set_audit_action(
             "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
         )
@@ -237,11 +250,12 @@ class RestoreService:
         request = _RestoreRequest(source, target, snapshot, saved, indices, renaming, options, deletions)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
+            recovered = await self._load_recovered(lease, target, snapshot.name, retries=indices == NO_INDICES)
             await changes.settle(RESTORE_SUBJECT)
             if safety_repository:  # an invalid name is an error, even if no safety snapshot is needed
                 await resolve_repository(target, engine, safety_repository)
             planned = await _plan_on_target(engine, request)
-            plan, contents = planned.plan, planned.contents
+            plan = planned.plan
             hosts = self._backend.get_cluster_driver(target)
             warnings += (*planned.warnings, *await check_index_files(engine, hosts, target, plan, saved))
             clock = self._backend.get_clock(target, self._clock)
@@ -255,31 +269,81 @@ class RestoreService:
                 *list_safety_snapshot_warnings(safety.snapshot),
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
-            elsewhere = snapshot.foreign or saved is None or target.id != source.id
-            unfinished = UnfinishedRestores(self._store.database, target.id, snapshot.name)
-            submitter = RestoreSubmitter(
-                changes, target, planned.repository, snapshot.name, renaming, plan, unfinished, planned.exempts_from_ism
-            )
             safety_name = safety.snapshot.observed.name if safety.snapshot else None
-            sequence = RestoreSequence(
-                overwrite,
-                PlacementCorrector(changes, submitter, planned.placement, saved),
-                partial(
-                    RestoreFinisher, engine, lease, unfinished, target, snapshot.name, saved, planned.oldest, elsewhere
-                ),
-                contents,
-                self._clock,
-            )
+            recorder = RestoreRecorder(self._recovery.records, lease, engine, _build_record(request, plan, safety_name))
+            sequence = self._build_sequence(request, planned, overwrite, recorder)
 
             async def restore() -> StartedRestore:
-                await sequence.submit(safety_name)
-                lockout = await overwrite.wait_for_security_index()
-                applied, everything = submitter.plan, indices in {"", "*", NO_INDICES} and not renaming.pattern
-                report = await sequence.complete(applied, everything=everything)
-                report = replace(report, warnings=(*lockout, *warnings, *report.warnings))
+                report = await sequence.run(warnings)
+                applied = sequence.corrector.submitter.plan
+                report = await self._hand_over(recovered, report, applied, began_at)
                 return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved_indices)
 
             return await _run_shielded(restore())
+
+    def _build_sequence(
+        self, request: _RestoreRequest, planned: _PlannedRestore, overwrite: OverwriteGuard, recorder: RestoreRecorder
+    ) -> RestoreSequence:
+        target, name, changes = request.target, request.snapshot.name, overwrite.changes
+        unfinished = UnfinishedRestores(self._store.database, target.id, name)
+        submitter = RestoreSubmitter(
+            changes,
+            target,
+            planned.repository,
+            name,
+            request.renaming,
+            planned.plan,
+            unfinished,
+            recorder,
+            planned.exempts_from_ism,
+        )
+        make_finisher = partial(
+            RestoreFinisher,
+            changes.engine,
+            recorder.lease,
+            unfinished,
+            target,
+            name,
+            request.saved,
+            planned.oldest,
+            recorder.record.may_be_foreign,
+            recorder.note_report,
+        )
+        corrector = PlacementCorrector(changes, submitter, planned.placement, request.saved)
+        return RestoreSequence(overwrite, corrector, recorder, make_finisher, planned.contents, self._clock)
+
+    async def _list_records(self, target: Cluster, snapshot: str) -> list[RestoreRecord]:
+        records = await self._recovery.records.list_for_cluster(target.id)
+        return [record for record in records if record.snapshot == snapshot]
+
+    async def _load_recovered(
+        self, lease: Lease, target: Cluster, snapshot: str, *, retries: bool
+    ) -> list[RestoreRecord]:
+        """Return the interrupted restores of a snapshot that are complete. With `retries`, all must be."""
+        records = await self._list_records(target, snapshot)
+        return [await self._recovery.complete(lease, record) for record in records if retries or record.completed_at]
+
+    async def _hand_over(
+        self, recovered: Sequence[RestoreRecord], report: RestoreReport, plan: RestorePlan, began_at: datetime
+    ) -> RestoreReport:
+        """Move the results of interrupted restores from `status` into a report that the operator receives."""
+        for record in recovered:
+            is_current = (record.completed_at or began_at) >= began_at
+            report = add_recovered_results(report, record.report, plan.indices.values(), is_current=is_current)
+            if not (plan.indices and record.report.missing):  # only a restore without indices checks those again
+                with suppress(StoreError):
+                    await self._recovery.records.remove(record)
+        return report
+
+    async def _complete_without_snapshot(self, target: Cluster, snapshot: str, cause: ShardliftError) -> StartedRestore:
+        """Complete the interrupted restores of a snapshot that is gone or unreadable. Their records are enough."""
+        set_audit_action("snapshot.restore", subject=snapshot)
+        plan, began_at = RestorePlan((), {}, aliases=False, bytes=None, left_out=()), self._clock.now()
+        report = RestoreReport(warnings=(f"only the interrupted restore was completed: {cause.message}",))
+        async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (_, lease):
+            recovered = await self._load_recovered(lease, target, snapshot, retries=True)
+            report = await self._hand_over(recovered, report, plan, began_at)
+        return StartedRestore(snapshot, target, plan, report, None)
 
     async def _fetch_source_snapshot(
         self, source: Cluster, target: Cluster, ref: str
@@ -323,10 +387,25 @@ class RestoreService:
         warnings = [unsafe] if snapshot.unsafe else []
         if snapshot.verification is VerificationStatus.FAILED:
             warnings.append("this snapshot may fail to restore, because its repository failed verification")
-        try:
-            return await self._objects.load(source.project_id, snapshot.uuid), warnings
-        except EncryptionError:
-            return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
+        saved, unreadable = await load_saved_objects(self._objects, source.project_id, snapshot.uuid)
+        return saved, [*warnings, *unreadable]
+
+
+def _build_record(request: _RestoreRequest, plan: RestorePlan, safety_snapshot: str | None) -> RestoreRecord:
+    snapshot = request.snapshot
+    return RestoreRecord(
+        id=uuid.uuid7().hex,
+        snapshot=snapshot.name,
+        indices={old: plan.indices[old] for old in plan.names if old in plan.indices},
+        streams=plan.streams,
+        detached=plan.detached,
+        global_state=plan.global_state,
+        snapshot_uuid=snapshot.uuid,
+        snapshot_ended_at=snapshot.ended_at,
+        may_be_foreign=snapshot.foreign or request.saved is None or request.target.id != request.source.id,
+        everything=request.indices in {"", "*", NO_INDICES} and not request.renaming.pattern,
+        safety_snapshot=safety_snapshot,
+    )
 
 
 async def _run_shielded(work: Coroutine[object, object, StartedRestore]) -> StartedRestore:

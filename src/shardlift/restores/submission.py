@@ -11,11 +11,13 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind
-from shardlift.model.changes import ClusterChange
+from shardlift.model.changes import ClusterChange, RestoreResult
 from shardlift.model.restore import NameKind, RestoreSpec, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.parts import RestorePart
 from shardlift.planning.restore.plan import RestorePlan
+from shardlift.restores.recorder import RestoreRecorder
+from shardlift.store.database import StoreError
 from shardlift.store.unfinished_restores import UnfinishedRestores
 
 RESTORE_SUBJECT = "restore"
@@ -39,6 +41,7 @@ class RestoreSubmitter:
     renaming: RenamePattern
     plan: RestorePlan
     unfinished: UnfinishedRestores
+    recorder: RestoreRecorder
     exempts_from_ism: bool
     accepted: list[str] = field(default_factory=list)
 
@@ -73,19 +76,26 @@ class RestoreSubmitter:
 
     async def _record_and_send(self, order: RestoreSpec, closed: Collection[str]) -> None:
         indices = {old: self.plan.indices[old] for old in order.names if old in self.plan.indices}
+        await self.recorder.note_sending(indices.values())
         await self.unfinished.add(indices)
         try:
             await self._send(order, closed)
         except RefusedError, ChangeRefusedError:
             await self.unfinished.remove(indices.values())
+            await self.recorder.note_refusal(indices.values())
             raise
+        await self.recorder.note_acceptance(indices.values())
 
     async def _send(self, order: RestoreSpec, closed: Collection[str]) -> None:
         changes, target = self.changes, self.target
         has_started = partial(self._has_started, order, closed)
-        change = ClusterChange(RESTORE_SUBJECT, f"restore the snapshot {quote_name(order.snapshot)}")
+        result = RestoreResult(tuple(self.plan.indices[name] for name in order.names if name in self.plan.indices))
+        change = ClusterChange(RESTORE_SUBJECT, f"restore the snapshot {quote_name(order.snapshot)}", result)
         try:
             await changes.send(change, lambda: changes.engine.restores.start_restore(order), has_started)
+        except StoreError:  # it may have failed only to record the response
+            if not await has_started():
+                raise
         except UnknownOutcomeError as error:
             error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
             raise

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 import structlog
 from starlette.types import Scope
 
-from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, AuditEntry
+from shardlift.access.audit import ACCEPTED, FAILED, PREVIEW, REFUSED, SIGN_IN, AuditEntry
 from shardlift.errors import ShardliftError
 from shardlift.server.auth.limits import THROTTLED
 
@@ -43,7 +43,7 @@ async def write_audit_record(scope: Scope, entry: AuditEntry, status: int) -> No
     if entry.action != SIGN_IN:
         path = getattr(scope.get("route"), "path", "")
         is_read = scope["method"] in _READ_METHODS or path.endswith(_READ_ONLY_SUFFIXES)
-        if is_read or not entry.actor or status == THROTTLED.status:
+        if is_read or entry.action == PREVIEW or not entry.actor or status == THROTTLED.status:
             return
     route = getattr(scope.get("endpoint"), "__name__", "unknown")
     entry.action = entry.action or _ACTION_NAMES.get(route, route)

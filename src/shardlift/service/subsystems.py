@@ -32,7 +32,7 @@ from shardlift.store.hooks import HookStore
 from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
-from shardlift.store.leases import Leases
+from shardlift.store.leases import Lease, Leases
 from shardlift.store.program_outputs import ProgramOutputStore
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshot_objects import SnapshotObjectStore
@@ -41,6 +41,7 @@ from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 lazy from shardlift.admission.admission import Admission
 lazy from shardlift.reindex.service import ReindexService
+lazy from shardlift.restores.recovery import RestoreRecovery
 lazy from shardlift.restores.service import RestoreService
 lazy from shardlift.service.clusters.creation import ClusterLifecycle
 lazy from shardlift.service.clusters.diagnoses import DiagnosisService
@@ -93,6 +94,7 @@ class Subsystems:
             renew_s=settings.cluster_lease_renew_s,
             project_max=settings.project_clusters_max,
             sites=self.sites,
+            complete_restores=self._complete_restores,
         )
         self._create_claim = partial(ClusterClaim, self.store, backend, settings, clock)
         self._queue = TaskQueue(self.store, clock, settings.project_clusters_max)
@@ -162,6 +164,9 @@ class Subsystems:
         """Cancel the snapshots that could fill a disk once this process has ended. Most commands have started none."""
         if "snapshots" in vars(self):
             await self.snapshots.close()
+
+    async def _complete_restores(self, lease: Lease) -> None:
+        await RestoreRecovery(self.store, self._objects, self.backend, self.clock).complete_all(lease)
 
     @cached_property
     def restores(self) -> RestoreService:

@@ -3,13 +3,14 @@
 from collections.abc import Callable, Mapping, Sequence
 
 from shardlift.errors import EngineError
-from shardlift.model import EngineKind
+from shardlift.model import EngineKind, ObservedIndex
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.simulator import restores
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimSnapshotIndex
 from shardlift.simulator.indices import put_index_settings
+from shardlift.simulator.observations import list_indices
 from shardlift.simulator.snapshots import REPOSITORY, get_stored_snapshots
 from shardlift.simulator.world import SimWorld
 
@@ -44,6 +45,10 @@ class SimRestores:
     async def list_names(self) -> Mapping[str, NameKind]:
         async with self._calls.read("names") as world:
             return restores.list_used_names(world)
+
+    async def fetch_indices(self) -> tuple[ObservedIndex, ...]:
+        async with self._calls.read("index_settings") as world:
+            return list_indices(world)
 
     async def fetch_placement_settings(self) -> Mapping[str, Mapping[str, str]]:
         async with self._calls.read("placements") as world:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from shardlift.errors import EngineError
 from shardlift.model.ism import ISM_OFF
 from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
+from shardlift.model.restore_record import HISTORY_UUID
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator import deciders, movement
 from shardlift.simulator.entities import INITIAL_RECOVERY, MIB, Shard, SimIndex, SimIndexRestore, SimSnapshotIndex
@@ -75,6 +76,7 @@ def start_restore(
         ignored = {*order.ignored_settings, INITIAL_RECOVERY}  # the engines apply the latter only during a shrink
         index.settings = {key: value for key, value in index.settings.items() if key not in ignored}
         index.settings |= dict.fromkeys(ISM_OFF, "false") if order.is_exempt_from_ism else {}
+        index.settings |= {HISTORY_UUID: f"history-{cluster.now_s}"} if name in replaced else {}
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()

@@ -32,7 +32,13 @@ from shardlift.lease_gate import (
 )
 from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, fetch_value
 from shardlift.store.preemption import preempt_comparison
-from shardlift.store.scheduling import CLUSTERS_WITH_WORK, LEASE_COLUMNS, build_due_job_params, build_queue_params
+from shardlift.store.scheduling import (
+    CLUSTERS_WITH_WORK,
+    HAS_DUE_RESTORE,
+    LEASE_COLUMNS,
+    build_due_job_params,
+    build_queue_params,
+)
 from shardlift.store.tables import cluster
 from shardlift.timing.clock import Clock
 
@@ -100,6 +106,7 @@ class Lease:
     `is_taken_over`: True once the database has shown that this process no longer owns the lease.
     `is_released`: True once the owner has finished with the lease, so that a failed renewal no longer cancels it.
     `gate`: the `PauseGate` that pauses the code running under the lease, or None if that code cannot be paused.
+    `has_due_restore`: a previous holder has left a restore unfinished.
     """
 
     cluster_id: str
@@ -113,6 +120,7 @@ class Lease:
     is_taken_over: bool = False
     is_released: bool = False
     gate: PauseGate | None = None
+    has_due_restore: bool = False
 
     def can_stay_paused(self) -> bool:
         """Return whether the lease holder can stay paused while it waits for a late renewal.
@@ -172,6 +180,7 @@ class Leases:
     """The manager that claims, renews and releases leases for the process identified by `owner`.
 
     `sites` limits the search for work to clusters in those sites. None means all sites.
+    `complete_restores` runs before any other work under a lease whose previous holder has left a restore unfinished.
     """
 
     def __init__(
@@ -184,7 +193,9 @@ class Leases:
         renew_s: float = 2.0,
         project_max: int = 20,
         sites: tuple[str, ...] | None = None,
+        complete_restores: Callable[[Lease], Awaitable[None]] | None = None,
     ) -> None:
+        self._complete_restores = complete_restores
         self._database = database
         self._clock = clock
         self.owner = owner
@@ -215,8 +226,8 @@ class Leases:
     async def find_work(self, kinds: Collection[str] | None = None) -> PendingWork:
         """Find the clusters that have pending work.
 
-        Pending work is a runnable task (`TASK_QUEUE`), an undo log entry to revert, or a due job of one of the given
-        kinds. Undo log entries of paused or waiting tasks do not count.
+        Pending work is a runnable task (`TASK_QUEUE`), an undo log entry to revert, an unfinished restore, or a due job
+        of one of the given kinds. Undo log entries of paused or waiting tasks do not count.
         """
         now = self._clock.now()
         values = {
@@ -248,9 +259,10 @@ class Leases:
     async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
         """Acquire all available leases for the given clusters in one transaction."""
         before_s = self._clock.elapsed_s()
-        query = select(*LEASE_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
+        query = select(*LEASE_COLUMNS, HAS_DUE_RESTORE.label("has_due_restore")).where(cluster.c.id.in_(cluster_ids))
+        query = query.order_by(cluster.c.id).with_for_update()
         async with self._database.write(exclusive=False, urgent=True) as connection:
-            rows = (await connection.execute(query)).all()
+            rows = (await connection.execute(query, {"now": self._clock.now()})).all()
             free = {row.id: row for row in rows if self._is_claimable(row)}
             self._observations |= {row.id: self._observe_lease(row) for row in rows if row.id not in free}
             await connection.execute(
@@ -265,7 +277,15 @@ class Leases:
         trusted_until_s = before_s + self._lease_s * _TRUSTED_FRACTION
         wait_s = 0.0 if self._database.shared else _TAKEOVER_WAIT_S
         return [
-            Lease(row.id, self.owner, row.epoch + 1, trusted_until_s, self._clock, wait_s if row.lease_until else 0.0)
+            Lease(
+                row.id,
+                self.owner,
+                row.epoch + 1,
+                trusted_until_s,
+                self._clock,
+                wait_s if row.lease_until else 0.0,
+                has_due_restore=row.has_due_restore,
+            )
             for row in free.values()
         ]
 
@@ -392,6 +412,8 @@ class Leases:
                 if lease.wait_s:
                     await self._clock.sleep(lease.wait_s)
                 await pause_if_gate_closed()  # the claim itself may have been slow
+                if lease.has_due_restore and self._complete_restores is not None:
+                    await self._complete_restores(lease)
                 yield lease
         except asyncio.CancelledError:
             if not lease.is_lost or body.uncancel():  # Canceled for another reason.

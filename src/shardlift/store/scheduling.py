@@ -1,4 +1,4 @@
-"""Scheduling queries that find runnable tasks, due jobs, and clusters with changes to revert."""
+"""Scheduling queries that find runnable tasks, due jobs, unfinished restores, and changes to revert."""
 
 from collections.abc import Collection
 from datetime import datetime
@@ -7,7 +7,7 @@ from typing import Any
 from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, case, func, or_, select
 
 from shardlift.model import EXCLUDE_NAME
-from shardlift.store.tables import UtcTime, cluster, job, setting_change, step, task
+from shardlift.store.tables import UtcTime, cluster, job, restore_record, setting_change, step, task
 
 # The undo log entry kind for a spare node. The entry holds the node's name, and the whole node as JSON.
 SPARE = "spare"
@@ -37,6 +37,13 @@ LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, clu
 
 _NOW = bindparam("now", type_=UtcTime)
 _NOW_S = bindparam("now_s", type_=Float)
+
+HAS_DUE_RESTORE = (
+    select(restore_record.c.id)
+    .where(restore_record.c.cluster_id == cluster.c.id, restore_record.c.due_at <= _NOW)
+    .exists()
+)
+"""Matches the clusters with a restore that the next holder of the lease must complete."""
 
 
 def build_queue_params(now: datetime) -> dict[str, object]:
@@ -133,7 +140,7 @@ def _select_clusters_with_work() -> Select[*tuple[Any, ...]]:
     return (
         select(*LEASE_COLUMNS, TASK_QUEUE.c.begun, due.label("job_due"), unstarted.label("unstarted"))
         .join(TASK_QUEUE, TASK_QUEUE.c.cluster_id == cluster.c.id, isouter=True)
-        .where(or_(within_limit, TASK_QUEUE.c.begun, ~unfinished & unrestored, due))
+        .where(or_(within_limit, TASK_QUEUE.c.begun, ~unfinished & unrestored, due, HAS_DUE_RESTORE))
         .order_by(TASK_QUEUE.c.place.nulls_first(), cluster.c.id)
         .limit(1000)
     )

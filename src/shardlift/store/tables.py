@@ -262,6 +262,16 @@ unfinished_restore = Table(
     Column("name_in_snapshot", Text, nullable=False),
 )
 
+# A `model.restore_record.RestoreRecord` as JSON. `due_at` is null once the restore is complete.
+restore_record = Table(
+    "restore_record",
+    metadata,
+    Column("id", String(32), primary_key=True),
+    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), nullable=False, index=True),
+    Column("record", Text, nullable=False),
+    Column("due_at", UtcTime),
+)
+
 # See `saved_indices.py`. `cluster_id` is not a foreign key, because these rows must survive the cluster's removal.
 saved_index = Table(
     "saved_index",

@@ -184,7 +184,8 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
     elif cluster_state.problem is ClusterProblem.RED:
         headline = text("{} is red: {}", cluster.name, describe_lost_shards(cluster_state))
         also = text(" {}.", down) if cluster_state.down_nodes else ""
-        detail = text("Searches on the affected indices fail. All other indices are available.{}", also)
+        others = ", unless they are being restored" if cluster_state.restores.is_running else ""
+        detail = text("Searches on the affected indices fail. All other indices are available{}.{}", others, also)
     elif cluster_state.problem is ClusterProblem.FLOODED:
         headline = text(
             "{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(reading.flood_stage_nodes)

@@ -67,6 +67,13 @@ def test_noninteractive_index_replacement_requires_yes_flag(books, wording) -> N
     assert result["safety_snapshot"] in books("snapshot", "list", "books")[1]
 
 
+def test_replacement_has_one_audit_record(books) -> None:
+    assert books("snapshot", "create", "books", "--name", "before")[0] == 0
+    assert books("snapshot", "restore", "books", "before", "--indices", "index-1", "--replace", "--yes")[0] == 0
+    records = books("audit", "list", "--json")[1]["records"]
+    assert [record["outcome"] for record in records if record["action"] == "snapshot.restore"] == ["accepted"]
+
+
 def _change_simulation(state_dir: Path, **state: bool) -> None:
     (file,) = (state_dir / "sim").glob("*.json")
     text = file.read_text()

@@ -48,6 +48,7 @@ from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.unfinished_restores import UnfinishedRestores
+from shardlift.summary.state_loader import load_cluster_state
 from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, move_to_test_database, unpack_state_dir
 
 pytestmark = [pytest.mark.slow, pytest.mark.databases(commit="fe41c21f")]
@@ -574,6 +575,22 @@ async def test_unfinished_restore_can_be_completed(commit: str, fast_home: Path)
         assert await unfinished.load() == {"restored-index-1": "index-1"}
         await service.restores.start_restore(cluster, "older", indices="-*", renaming=RenamePattern.from_template(""))
         assert await unfinished.load() == {}
+        assert not (await load_cluster_state(service, cluster)).restores.needs_operator
+
+
+@pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
+async def test_unfinished_restore_needs_an_operator_until_a_server_completes_it(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("unfinished-restore")
+        await service.leases.release_stale_leases("")
+        assert (await load_cluster_state(service, cluster)).restores.needs_operator
+        async with resume_clusters(service, "unfinished-restore"):
+            mark = None
+            while not (restores := (await load_cluster_state(service, cluster)).restores).completed:
+                mark = await service.store.database.wait_for_change(mark, 1)
+        assert not restores.needs_operator
+        assert restores.completed[0].report.warnings == (), "the saved objects were found"
+        assert await UnfinishedRestores(service.store.database, cluster.id, "older").load() == {}
 
 
 @pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)

@@ -222,7 +222,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "undo_log.__init__": VerifiedRemedy(1, _ARCHIVED),
     # Requests printed by snapshot restores
     "aliases.as_request": VerifiedRemedy(1, f"{_RESTORES}test_restore_without_restore_role_reports_skipped_objects"),
-    "policies.suspend_deletions": VerifiedRemedy(3, _ILM, but="the retention of a data stream"),
+    "policies.suspend_deletions": VerifiedRemedy(2, _ILM, but="the retention of a data stream"),
+    "policies._describe_suspension": VerifiedRemedy(1, _ILM, but="the retention of a data stream"),
     "policies._detach_policies": UnverifiedRemedy(2, "it needs an ISM that refuses the account"),
     "ism_resumption.format_resume_requests": VerifiedRemedy(
         2, f"{_ISM_RESTORE}test_due_policy_is_suspended_once_and_resumes_as_printed", _SIMULATED

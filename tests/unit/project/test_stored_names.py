@@ -18,6 +18,7 @@ from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.interruption import Interruption
 from shardlift.model.job import Job
 from shardlift.model.requests import Credentials
+from shardlift.model.restore_record import RestoreRecord
 from shardlift.model.system_indices import SavedIndex
 from shardlift.model.time_series import TimeSeries
 from shardlift.operations import Operation
@@ -45,6 +46,7 @@ STORED = (
     KeyRow,
     NoticeRow,
     Operation,
+    RestoreRecord,
     SavedIndex,
     SessionRow,
     SettingChange,

@@ -9,7 +9,7 @@ from shardlift.model import EngineKind
 from shardlift.model.analysis_files import list_analysis_files
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.rebuilt_names import IndexNames
-from shardlift.model.restore import MissingDependency, SnapshotContents
+from shardlift.model.restore import DETACHED, MissingDependency, SnapshotContents
 from shardlift.planning.restore.dependencies import Dependency
 from shardlift.planning.restore.plan import RestorePlan
 
@@ -39,7 +39,7 @@ def report_detached_index(index: str, stream: str, engine: EngineKind) -> Missin
         body = {"source": {"index": index}, "dest": {"index": stream, "op_type": "create"}}
         remedy = "copy its documents with " + request("POST _reindex", body=body)
     reason = f"it is restored, but no longer part of the data stream {quote_name(stream)}"
-    return MissingDependency("backing_index", index, reason, remedy)
+    return MissingDependency(DETACHED, index, reason, remedy)
 
 
 def warn_about_external_snapshot(plan: RestorePlan) -> str:

@@ -41,6 +41,7 @@ from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
+from shardlift.store.restore_records import RestoreRecords
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 lazy from shardlift.engine.access import NotListeningError, resolve_pinned_certificate
@@ -411,6 +412,14 @@ class Adoption:
                 value=cluster.name,
                 remedy=advise("{}; or {}", advise_held_canary(cluster, held), force_hint),
             )
+        for record in await RestoreRecords(self._store.database).list_for_cluster(cluster.id):
+            if record.completed_at is None:
+                raise BusyError(
+                    f"the restore of the snapshot {quote_name(record.snapshot)} into {cluster.name} is unfinished",
+                    field="cluster",
+                    value=cluster.name,
+                    remedy=advise("follow the steps of `shardlift status {}`; or {}", cluster.name, force_hint),
+                )
         if changes := await Journal(self._store.database, lease).list_unrestored_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
             raise BusyError(
