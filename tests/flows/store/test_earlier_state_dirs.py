@@ -594,9 +594,7 @@ async def test_unfinished_restore_needs_an_operator_until_a_server_completes_it(
 
 
 @pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
-async def test_path_between_two_hops_keeps_both_windows(commit: str, fast_home: Path) -> None:
-    async with open_recorded_state_dir(commit, fast_home) as service:
-        (job,) = await JobStore(service.store.database).list_running((await service.load_cluster("changed-window")).id)
-        first_hop = await _get_latest_task(service, "changed-window")
-    assert [*map(str, job.request.policy.windows)] == ["sun 03:00-04:00 UTC"]
-    assert [*map(str, first_hop.policy.windows)] == ["daily 00:00-24:00 UTC"]
+async def test_path_between_two_hops_finishes_in_the_changed_window(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "changed-window"):
+        path = await _wait_for_path_success(service, "changed-window", OS_2)
+    assert [*map(str, path.policy.windows)] == ["daily 00:00-24:00 UTC"]

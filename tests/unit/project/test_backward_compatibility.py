@@ -43,6 +43,7 @@ CHANGED_BEHAVIOR = {
     "A pause holds the whole upgrade until a resume": "tests/flows/jobs/test_controls.py",
     "Gates and windows apply to later hops and to rebuilds": "tests/flows/jobs/test_controls.py",
     "A control can return an upgrade path or a rebuild": "tests/flows/cli/test_cli_controls.py",
+    "An unfinished restore keeps its cluster": "tests/unit/restores/test_interrupted_restores.py",
 }
 
 
