@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 
+from shardlift.model import TaskKind
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Summary, SummaryAction, SummaryState
 from shardlift.summary.phase import Phase
@@ -37,8 +38,8 @@ def find_false_alarms(state: ClusterState, summary: Summary) -> Iterator[str]:
 def _is_operator_expected(state: ClusterState) -> bool:
     """Return whether the request's options, or an operator, made the work wait."""
     task, path = state.task, state.path
-    if state.phase is Phase.PATH_BLOCKED:
-        return path is not None and path.waits is not None and not path.reindex and bool(path.waits.rules)
+    if state.phase is Phase.PATH_BLOCKED and path is not None:
+        return path.paused or (path.waits is not None and not path.reindex and bool(path.waits.rules))
     if task is None:
         return False
     if state.phase is Phase.APPROVAL:
@@ -51,6 +52,10 @@ def find_contradictions(state: ClusterState, summary: Summary) -> Iterator[str]:
     words = f"{summary.sentence}. {summary.detail}"
     for action in list_offered_actions(summary):
         yield from (f"offers {action.kind}" for phrase in _CONTRADICTIONS.get(action.kind, ()) if phrase in words)
+    can_approve = any(action.kind is ActionKind.APPROVE for action in list_offered_actions(summary))
+    is_restart = state.waiting_canary is not None and state.task is not None and state.task.kind is TaskKind.REBOOTING
+    if can_approve and not is_restart and "cannot be undone" not in words:
+        yield "offers an approval without saying that it cannot be undone"
     if summary.state is SummaryState.NEEDS_OPERATOR and _get_answer(summary, "Action required") == "No":
         yield "needs an operator, but requires no action"
     gates = state.task.policy.gates if state.task else None

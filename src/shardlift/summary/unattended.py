@@ -11,6 +11,7 @@ from shardlift.summary.facts import build_version_fact, describe_client_impact
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS, format_count, format_nodes_with_verb, format_time_phrase, join_text, text
 
+_DECISIONS = {ActionKind.APPROVE, ActionKind.REJECT}
 _TROUBLES = {
     ClusterProblem.SILENT: "The cluster is unreachable.",
     ClusterProblem.RED: "The cluster is red.",
@@ -67,5 +68,5 @@ def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[Sum
         *facts,
     )
     step = Step(f"Start a server, or continue the {noun} here", command=watch)
-    others = tuple(action for action in actions if not action.main and action.kind is not ActionKind.REJECT)
+    others = tuple(action for action in actions if not action.main and action.kind not in _DECISIONS)
     return Summary(cluster_state.state, headline, join_text((progress, window, rest, trouble)), others, facts, (step,))
