@@ -27,12 +27,22 @@ from shardlift.execution.task_run import StopRun
 from shardlift.execution.undo_log import VOTING
 from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.formatting import format_names
-from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
+from shardlift.model import (
+    StepStatus,
+    SubStep,
+    TaskKind,
+    TaskStatus,
+    Wait,
+    WaitKind,
+    describe_partial_progress,
+    is_window_open,
+)
 from shardlift.model.breakage import BreakageKind, WorkingRepository
 from shardlift.model.task import describe_failure
 from shardlift.planning.advice.policies import iter_policy_remedies
 from shardlift.planning.roles import is_master_eligible
 from shardlift.store.breakages import load_breakages, update_breakages
+from shardlift.store.journal import TaskControlState
 from shardlift.store.rollback_journal import RollbackJournal
 
 
@@ -161,10 +171,19 @@ class TaskFinisher:
         journal = self._context.journal
         task_id = self._task.id
         await journal.mark_idle(task_id, suspended.wait, pause=suspended.pause)
-        windows = (await journal.load_control_state(task_id)).policy.windows
-        if suspended.wait.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
-            await journal.mark_active(task_id)  # the windows were changed in the meantime
+        if self._is_wait_over(suspended.wait, await journal.load_control_state(task_id)):
+            await journal.mark_active(task_id)
         return TaskStatus.RUNNING
+
+    def _is_wait_over(self, wait: Wait, control: TaskControlState) -> bool:
+        """Return whether an operator has changed the windows, or approved the waiting canary, in the meantime."""
+        if wait.kind is WaitKind.WINDOW:
+            return is_window_open(control.policy.windows, self._context.clock.now())
+        canary = self._task.plan.canary
+        is_waiting = (
+            canary is not None and self._run.rows[canary.name, SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
+        )
+        return is_waiting and (control.approved or (control.approval_pending and not control.approval_held))
 
     async def _record_broken_repositories(self) -> tuple[str, ...]:
         """Test the repositories that worked before the task, or that it has written to. Return a note for each."""

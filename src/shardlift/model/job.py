@@ -9,7 +9,7 @@ from typing import Any
 from shardlift.model.comparison import Comparison
 from shardlift.model.reindexing import Rebuild, RebuildResult
 from shardlift.model.requests import UpgradeRequest
-from shardlift.model.task import TaskStatus
+from shardlift.model.task import Task, TaskStatus
 from shardlift.model.upgrade_path import Hop, UpgradePath, UpgradePathStatus
 from shardlift.model.wait import Wait, WaitKind, make_pause_wait
 
@@ -133,6 +133,10 @@ class Job:
             return recorded or make_pause_wait(self.cluster_id)
         is_rechecked = self.waits is not None and self.waits.kind in _HOLDS and self.waits.until is None
         return None if is_rechecked else self.waits
+
+    def yields_to(self, task: Task | None) -> bool:
+        """Return whether this rebuild is at rest, and an unfinished task has started meanwhile."""
+        return self.at_rest and task is not None and task.can_continue and task.created_at >= self.created_at
 
     def describe_hop(self, number: int) -> str:
         """Return the name of a hop in messages. A single hop is just the upgrade."""

@@ -32,6 +32,7 @@ class RestoreRecord:
     `sent`, `accepted`: the new names in the requests that the engine may have received, and has accepted.
     `report`: what it has done so far. `commands` lists the commands in that report.
     `error`: why the last attempt to complete it failed.
+    `is_unconfirmed`: it was migrated, and the engine may never have received it. Only an operator completes it.
     """
 
     id: str
@@ -53,6 +54,7 @@ class RestoreRecord:
     commands: tuple[str, ...] = ()
     error: str = ""
     completed_at: datetime | None = None
+    is_unconfirmed: bool = False
 
     def list_left_closed(self, existing: Collection[ObservedIndex]) -> list[str]:
         """Return the indices that the restore has closed, and that nothing has opened or replaced since."""

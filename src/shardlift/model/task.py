@@ -344,7 +344,7 @@ class Task:
         """Whether a pause would stop anything: a further node, a canary's wait, or manual work that has not begun."""
         if self.status is not TaskStatus.RUNNING or self.aborting or self.rejected or self.plan.undoes:
             return False
-        if self.plan.canary is not None and not (self.approved or self.approval_pending):
+        if self.plan.canary is not None and not self.approved:
             return True
         last = [self.get_node_steps(node.name) for node in self.plan.batches[-1]]
         if self.mode is Mode.ROLLING and self.policy.by_hand:

@@ -11,7 +11,7 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.execution.claims import ClusterClaim, is_claim_forbidden
 from shardlift.execution.supervision import run_supervised
 from shardlift.jobs.context import JobContext
-from shardlift.jobs.holds import require_rebuild_allowed
+from shardlift.jobs.holds import JobHeldError, require_rebuild_allowed
 from shardlift.messages.formatting import format_names
 from shardlift.model import Rebuild
 from shardlift.model.job import Job
@@ -67,8 +67,8 @@ async def _rebuild_all(
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         index_rebuilder = _create_rebuilder(ctx, engine, record_counts)
         for number, rebuild in enumerate(rebuilds, 1):
-            if rebuild.index not in results:
-                await require_rebuild_allowed(ctx, job)
+            if rebuild.index not in results and not await _may_continue(ctx, job, has_failed=bool(failures)):
+                break
             stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
             progress.update(stage=stage, done_documents=None, total_documents=None)
             try:
@@ -105,6 +105,17 @@ async def _record_result(
     ended_at_s = known.ended_at_s if known else ctx.admission.clock.now().timestamp()
     results[rebuild.index] = replace(result, created_at_s=rebuild.created_at_s, ended_at_s=ended_at_s)
     await ctx.journal.record_job_results(job.id, results.values())
+
+
+async def _may_continue(ctx: JobContext, job: Job, *, has_failed: bool) -> bool:
+    """Return whether the next index can start. Raises JobHeldError, unless that would hide a failure."""
+    try:
+        await require_rebuild_allowed(ctx, job)
+    except JobHeldError:
+        if not has_failed:
+            raise
+        return False
+    return True
 
 
 def _affects_all_rebuilds(error: ShardliftError) -> bool:

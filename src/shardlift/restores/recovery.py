@@ -15,10 +15,11 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, FencedError, NotFoundError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.observation import find_oldest_node
-from shardlift.model.restore import RestoreReport, SnapshotContents
+from shardlift.model.restore import NOT_SUSPENDED, RestoreReport, SnapshotContents
 from shardlift.model.restore_record import RestoreRecord
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.interruption import describe_interruption
@@ -59,6 +60,8 @@ class RestoreRecovery:
     async def complete_all(self, lease: Lease) -> None:
         """Try each restore once. A failure is stored for `status` and a retry, and never stops the caller's work."""
         for record in await self.records.list_for_cluster(lease.cluster_id):
+            if record.is_unconfirmed:
+                continue
             try:
                 await self.complete(lease, record)
             except FencedError:
@@ -168,6 +171,8 @@ class _Attempt:
         report = await finisher.run(plan, SnapshotContents(()), now, everything=record.everything)
         if unchecked := report.find_unchecked():
             raise EngineError(unchecked.reason)
+        if danger := next((entry for entry in report.missing if entry.kind == NOT_SUSPENDED), None):
+            raise EngineError(f"{quote_name(danger.name)}: {danger.reason}; {danger.remedy}")
         report = replace(report, warnings=(*warnings, *report.warnings))
         return combine_reports(report, await self._correct_filters(record, restored.values(), saved))
 

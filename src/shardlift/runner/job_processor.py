@@ -136,7 +136,7 @@ async def _hold_job(ctx: JobContext, held: JobHeldError) -> None:
     if held.job.kind is JobKind.UPGRADE and held.job.rebuilds:
         await ctx.journal.record_job_rebuilds(held.job.id, ())
     if held.job.kind is JobKind.REINDEX:
-        await ctx.journal.record_job_progress(held.job.id, {"stage": f"waiting for {held.wait.reason}"})
+        await ctx.journal.record_job_progress(held.job.id, {"stage": f"waiting for {held.wait}"})
     await ctx.journal.hold_job(held.job, ctx.add_stages(held.wait))
 
 

@@ -42,7 +42,12 @@ async def check_approval(
     if not is_needed or await FreshnessCheck(checker.engine, checker.engine.clock).find_fresh(restorable):
         return ApprovalCheck()
     if obstacle := await checker.find_obstacle():
-        return ApprovalCheck(risk=f"Shardlift cannot take the fresh snapshot that it needs, because {obstacle}")
+        remedy = advise(
+            "change that first, or see whether `shardlift status {}` offers a rejection", checker.cluster.name
+        )
+        return ApprovalCheck(
+            risk=f"Shardlift cannot take the fresh snapshot that it needs, because {obstacle}", remedy=remedy
+        )
     take = advise("run `shardlift snapshot create {}`, and approve again", checker.cluster.name)
     if (wait := task.canary_wait) is None:
         return ApprovalCheck(risk="Shardlift has no snapshot from the last hour that can undo the upgrade", remedy=take)

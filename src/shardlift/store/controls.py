@@ -56,15 +56,20 @@ class ControlStore:
     async def pause(self, task_id: str | None, job_ids: Collection[str] = ()) -> None:
         async with self._database.write() as connection:
             await _update_jobs(connection, job_ids, ~job.c.paused, paused=True, look_at=None)
-            paused = update(task).where(_match_tasks(task_id, job_ids), _CAN_CONTINUE, ~task.c.rejected, ~task.c.paused)
-            await connection.execute(paused.values(paused=True, **_NO_WAIT, **_REVISED))
+            is_new = ~task.c.paused | (task.c.approval_pending & ~task.c.approval_held)
+            paused = update(task).where(_match_tasks(task_id, job_ids), _CAN_CONTINUE, ~task.c.rejected, is_new)
+            await connection.execute(
+                paused.values(paused=True, approval_held=task.c.approval_pending, **_NO_WAIT, **_REVISED)
+            )
 
     async def resume(self, task_id: str | None, job_ids: Collection[str], at: datetime) -> None:
         async with self._database.write() as connection:
             wait = case((job.c.at_rest, None), else_=job.c.waiting_for)
             await _update_jobs(connection, job_ids, job.c.paused, paused=False, look_at=None, waiting_for=wait)
             resumed = update(task).where(_match_tasks(task_id, job_ids), _CAN_CONTINUE, task.c.paused)
-            await connection.execute(resumed.values(paused=False, resumed_at=at, **_NO_WAIT, **_REVISED))
+            await connection.execute(
+                resumed.values(paused=False, approval_held=False, resumed_at=at, **_NO_WAIT, **_REVISED)
+            )
 
     async def change_policy(
         self,
@@ -136,7 +141,10 @@ def _match_tasks(task_id: str | None, job_ids: Collection[str]) -> ColumnElement
 async def _update_jobs(
     connection: AsyncConnection, job_ids: Collection[str], *where: ColumnElement[bool], **values: object
 ) -> None:
-    if job_ids:
+    if job_ids:  # in the order of an abort's locks
+        await connection.execute(
+            select(job.c.id).where(job.c.id.in_(job_ids)).order_by(job.c.sequence).with_for_update()
+        )
         await connection.execute(update(job).where(job.c.id.in_(job_ids), ACTIVE_JOB, *where).values(values))
 
 
@@ -146,7 +154,7 @@ async def _approve(connection: AsyncConnection, approval: Approval, at: datetime
             raise OutdatedControlError
         return
     is_decided = task.c.approved | task.c.approval_pending
-    values: dict[str, object] = {"resumed_at": at}
+    values: dict[str, object] = {"resumed_at": at, "approval_held": False}
     values["approval_forced"] = approval.is_forced or task.c.approval_forced & is_decided
     if approval.is_pending:
         values["approval_pending"] = ~task.c.approved

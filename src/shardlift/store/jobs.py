@@ -218,10 +218,11 @@ async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> N
 
 
 async def abort_later_jobs(connection: AsyncConnection, is_first: ColumnElement[bool], at: datetime) -> None:
-    first = (await connection.execute(select(job.c.group_id, job.c.sequence).where(is_first, ACTIVE_JOB))).first()
+    locked = select(job.c.group_id, job.c.sequence).where(is_first, ACTIVE_JOB).with_for_update()
+    first = (await connection.execute(locked)).first()
     if first is not None and first.group_id is not None:
         later = select(job.c.id).where(job.c.group_id == first.group_id, job.c.sequence > first.sequence)
-        for job_id in (await connection.scalars(later)).all():
+        for job_id in (await connection.scalars(later.order_by(job.c.sequence))).all():
             await _mark_aborted(connection, job_id, at)
 
 

@@ -66,7 +66,9 @@ _CHECK_LEASE = (
 # Each journal write does this first. It locks the task, so that revisions follow the order of the commits.
 _BUMP_REVISION = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
 _CONTROL = select(
-    *task.c["aborting", "paused", "approved", "approval_pending", "approval_forced", "rejected", "policy"]
+    *task.c[
+        "aborting", "paused", "approved", "approval_pending", "approval_forced", "approval_held", "rejected", "policy"
+    ]
 ).where(task.c.id == bindparam("of_task"))
 _UNRESTORED = (
     select(setting_change)
@@ -144,6 +146,7 @@ class TaskControlState:
     rejected: bool = False
     approval_pending: bool = False
     approval_forced: bool = False
+    approval_held: bool = False
 
 
 class Journal:
@@ -312,11 +315,13 @@ class Journal:
 
     async def defer_approval(self, task_id: str) -> None:
         """Make an approval wait for a new snapshot. Until then, the canary can be rejected again."""
-        await self._update_approval(task_id, task.c.approved, approved=False, approval_pending=True)
+        await self._update_approval(
+            task_id, task.c.approved, approved=False, approval_pending=True, approval_held=False
+        )
 
     async def confirm_approval(self, task_id: str) -> None:
-        """Let a pending approval take effect, unless an operator has rejected the canary."""
-        is_wanted = task.c.approval_pending & ~task.c.rejected
+        """Let a pending approval take effect, unless an operator has rejected the canary or paused the task since."""
+        is_wanted = task.c.approval_pending & ~(task.c.rejected | task.c.approval_held)
         await self._update_approval(task_id, is_wanted, approved=True, approval_pending=False)
 
     async def withdraw_approval(self, task_id: str) -> None:
@@ -495,7 +500,7 @@ class Journal:
 
 
 def _decode_control_state(row: Row[Any]) -> TaskControlState:
-    approval = {"approval_pending": row.approval_pending, "approval_forced": row.approval_forced}
+    approval = {name: getattr(row, name) for name in ("approval_pending", "approval_forced", "approval_held")}
     return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), row.rejected, **approval)
 
 

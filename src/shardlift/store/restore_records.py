@@ -36,7 +36,10 @@ class RestoreRecords:
         await write_rows(self._database, insert(table).values(row))
 
     async def update(self, record: RestoreRecord, *, retry_at: datetime = _IMMEDIATELY) -> None:
-        values = {"record": _encode(record), "due_at": None if record.completed_at else retry_at}
+        values = {
+            "record": _encode(record),
+            "due_at": None if record.completed_at or record.is_unconfirmed else retry_at,
+        }
         await write_rows(self._database, update(table).where(table.c.id == record.id).values(values))
 
     async def remove(self, record: RestoreRecord) -> None:

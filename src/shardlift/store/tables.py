@@ -347,6 +347,8 @@ task = Table(
     Column("approval_pending", Boolean, nullable=False, server_default=false()),
     Column("snapshot_stages", JSON, nullable=False, server_default="[]"),
     Column("approval_forced", Boolean, nullable=False, server_default=false()),
+    # A pause has followed the pending approval. One that precedes it does not hold it.
+    Column("approval_held", Boolean, nullable=False, server_default=false()),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
     # At most one running task per cluster, even with concurrent requests.

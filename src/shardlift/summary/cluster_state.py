@@ -203,8 +203,8 @@ class ClusterState:
     @property
     def is_rebuilding(self) -> bool:
         """Whether a rebuild is running. A task or path does not advance meanwhile, unless the rebuild is at rest."""
-        job, has_task = self.rebuild, self.task is not None and self.task.status is TaskStatus.RUNNING
-        return job is not None and job.status is JobStatus.RUNNING and not (job.at_rest and has_task)
+        job = self.rebuild
+        return job is not None and job.status is JobStatus.RUNNING and not job.yields_to(self.task)
 
     @property
     def rebuild_pause(self) -> Wait | None:

@@ -112,12 +112,13 @@ def _describe_closed(entry: UnfinishedRestore) -> str:
 def _iter_completion_steps(entry: UnfinishedRestore, state: ClusterState) -> Iterator[Step]:
     record = entry.record
     title = "Fix the cause, and complete" if record.error else "Start a server, or complete"
+    title = "If it has restored its indices, complete" if record.is_unconfirmed else title
     parts = (
         as_message(to_sentence(f"the last attempt failed: {record.error}")) if record.error else "",
         f"Until it is complete, {_describe_closed(entry)}." if entry.closed else "",
     )
     if state.cluster.busy_with is not None:  # the command would be refused
-        waits = "The process that runs the task completes it."
+        waits = "It can be completed once the task has ended."
         yield Step(text("The restore of {} is unfinished", quote_name(record.snapshot)), join_text((*parts, waits)))
     else:
         title = text("{} the restore of {}", title, quote_name(record.snapshot))

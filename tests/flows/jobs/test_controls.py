@@ -2,7 +2,7 @@
 
 import pytest
 
-from shardlift.errors import DriverError, RefusedError
+from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import Policy, Strategy, SubStep, TaskStatus, UpgradePathStatus, Version, WaitKind
 from shardlift.model.job import JobStatus
@@ -190,9 +190,7 @@ async def test_policy_change_during_the_snapshot_holds_the_first_node(lab, chang
     assert (await lab.reload_task(task)).begun_at is None
 
 
-@pytest.mark.slow
-@pytest.mark.lab(indices=3, shards=1)
-async def test_separate_rebuild_pauses_after_its_index_and_takes_a_new_snapshot_later(lab) -> None:
+async def pause_separate_rebuild(lab) -> None:
     for index in lab.world.indices.values():
         index.created_on = Version(1, 3, 20)
     await lab.service.reindexing.start(lab.cluster, NEW)
@@ -201,6 +199,36 @@ async def test_separate_rebuild_pauses_after_its_index_and_takes_a_new_snapshot_
             await lab.clock.sleep(0.01)
         await control(lab, Control.PAUSE)
         await lab.clock.sleep(300)
+
+
+@pytest.mark.slow
+@pytest.mark.lab(indices=3, shards=1)
+async def test_name_selects_a_restart_that_has_failed_during_the_pause_of_a_rebuild(lab) -> None:
+    await pause_separate_rebuild(lab)
+    restart = await lab.service.start_move(RestartRequest(lab.cluster.id))
+    lab.world.nodes[restart.total[0]].starts = False
+    await lab.run_tasks()
+    assert (await control(lab, Control.RETRY)).work.id == restart.id
+
+
+@pytest.mark.slow
+async def test_closed_window_does_not_hide_a_failed_rebuild(lab) -> None:
+    def fail_late(*point: str) -> None:
+        if point[:2] == ("before", "begin_reindex") and "index-0" in point[2]:
+            lab.clock.jump_s += 2 * 3600
+            raise EngineError("mapper_parsing_exception", status=400)
+
+    await run_to_last_node(lab)
+    await control(lab, Control.POLICY, PolicyChange(windows=["02:00-03:30"]))
+    lab.fault = fail_late
+    await run_all(lab)
+    assert (await load_path(lab)).waits.kind is WaitKind.HOP_BLOCKED
+
+
+@pytest.mark.slow
+@pytest.mark.lab(indices=3, shards=1)
+async def test_separate_rebuild_pauses_after_its_index_and_takes_a_new_snapshot_later(lab) -> None:
+    await pause_separate_rebuild(lab)
     assert (list_rebuilt(lab), list_blocked(lab)) == (["rebuilt-2-index-0"], [])
     assert (await summarize(lab)).sentence == "lab-1 is paused in its rebuild until you resume it"
     await lab.clock.sleep(2 * 3600)

@@ -7,6 +7,7 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import SnapshotState, Strategy, SubStep, TaskStatus, WaitKind
 from shardlift.model.requests import PolicyChange
 from shardlift.simulator.entities import MIB, IndexSpec
+from shardlift.store.controls import Approval, ControlStore
 from tests.support.api.lab_views import views
 from tests.support.clusters.worlds import OLD, trigger_once
 from tests.support.tasks.canaries import CANARY, assert_canary_reverted, is_canary_excluded, start_canary_upgrade
@@ -280,3 +281,32 @@ async def test_paused_canary_says_that_its_approval_cannot_be_undone(views) -> N
     await views.lab.service.pause(task.id)
     await views.lab.run_tasks()
     assert "Approval cannot be undone" in await fetch_detail(views)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", ["resume", "approve"])
+async def test_pause_holds_an_approval_that_is_pending(lab, then: str) -> None:
+    task = await start_old_canary(lab)
+    slow_down_snapshots(lab, 600)
+    await lab.service.approve(task.id)
+    async with lab.run_tasks_in_background() as running:
+        await wait_for_new_snapshot(lab, task)
+        await lab.service.pause(task.id)
+        await running
+    await lab.clock.sleep(1200)
+    await lab.run_tasks()
+    assert is_canary_excluded(lab, task.total[0])
+    await getattr(lab.service, then)(task.id)
+    assert (await lab.run_tasks()).approved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("delay_s", [0.01, 0.05, 0.1])
+async def test_approval_that_overtakes_the_suspension_takes_effect(lab, delay_s: float) -> None:
+    task = await start_canary_upgrade(lab)
+    await lab.service.pause(task.id)
+    async with lab.run_tasks_in_background() as running:
+        await lab.clock.sleep(delay_s)
+        await ControlStore(lab.service.store.database).approve(Approval(task.id, is_waiting=True), lab.clock.now())
+        await running
+    assert (await lab.run_tasks()).completed == task.total[:1]

@@ -579,18 +579,14 @@ async def test_unfinished_restore_can_be_completed(commit: str, fast_home: Path)
 
 
 @pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)
-async def test_unfinished_restore_needs_an_operator_until_a_server_completes_it(commit: str, fast_home: Path) -> None:
+async def test_unfinished_restore_waits_for_an_operator_because_it_may_never_have_run(
+    commit: str, fast_home: Path
+) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("unfinished-restore")
-        await service.leases.release_stale_leases("")
+        async with service.leases.hold(cluster.id):
+            assert await UnfinishedRestores(service.store.database, cluster.id, "older").load()
         assert (await load_cluster_state(service, cluster)).restores.needs_operator
-        async with resume_clusters(service, "unfinished-restore"):
-            mark = None
-            while not (restores := (await load_cluster_state(service, cluster)).restores).completed:
-                mark = await service.store.database.wait_for_change(mark, 1)
-        assert not restores.needs_operator
-        assert restores.completed[0].report.warnings == (), "the saved objects were found"
-        assert await UnfinishedRestores(service.store.database, cluster.id, "older").load() == {}
 
 
 @pytest.mark.parametrize("commit", WITH_DEFAULT_SNAPSHOTS)

@@ -268,3 +268,17 @@ async def test_restore_that_has_ended_leaves_no_work(lab, forbidden: str) -> Non
         await replace_indices(lab)
     assert await lab.service.leases.list_claimable() == ()
     assert (await read_status(lab, 600)).steps == ()
+
+
+async def test_suspension_that_fails_once_is_sent_again(lab) -> None:
+    def refuse(when: str, call: str, _where: str) -> None:
+        if (when, call) == ("before", "put_index_settings"):
+            raise EngineError("master not discovered", status=503)
+
+    await kill_restore_at(lab, "after", "begin_restore")
+    lab.fault = refuse
+    await lab.advance_jobs()
+    lab.fault = lambda *_: None
+    await lab.clock.sleep(60)
+    await lab.advance_jobs()
+    assert get_policy(lab) is None

@@ -45,7 +45,7 @@ async def wait_for_approval(
 
     The snapshots that operators request are taken here. An approval takes effect once they have ended, or after
     `drain_timeout_s`. If the task's snapshot is no longer fresh, the approval is pending until a new one is complete.
-    A pause stops only the wait for a decision: an approved canary is finished like any other current node.
+    An approval takes effect in a paused task too, unless the pause came while it was pending.
 
     `earlier`: the evidence so far.
     `verify`: checks each process of the canary against the plan.
@@ -168,6 +168,8 @@ async def _load_control(ctx: StepContext) -> TaskControlState:
         raise RejectedError("an operator rejected the canary")
     if control.aborting and not (control.approved or control.approval_pending or ctx.is_restart or ctx.plan.spare):
         raise AbortedError("an operator aborted the task")
+    if control.approval_pending and control.approval_held and not control.aborting:
+        raise SuspendedError(make_pause_wait(ctx.task_id))
     return control
 
 

@@ -107,7 +107,7 @@ class Controls:
         await self._writes.pause(task.id if task else None, [job.id for job in jobs])
         message = "Pause accepted" + await self._name_group(target)
         if target.task is not None and target.task.approval_pending:
-            message += " The pending approval still takes effect, unless you reject the canary."
+            message += " The pending approval waits until you resume, or approve again."
         return message
 
     async def _can_hold(self, job: Job) -> bool:

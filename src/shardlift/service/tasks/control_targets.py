@@ -32,8 +32,7 @@ class ControlTarget:
     def front(self) -> Task | Job:
         """The work that is in progress or comes next, or else the latest that has ended."""
         task = self.task
-        is_running = task is not None and task.status is TaskStatus.RUNNING
-        if self.rebuild is not None and not (self.rebuild.at_rest and is_running):
+        if self.rebuild is not None and not self.rebuild.yields_to(task):
             return self.rebuild
         if task is not None and (task.can_continue or not self.group):
             return task

@@ -289,6 +289,8 @@ class WaitingTaskSummarizer(TaskSummarizer):
         mixed = ", and the cluster runs two versions" if self.cluster_state.has_mixed_versions else ""
         meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
         approval = self._describe_approval() if self.cluster_state.waiting_canary else ""
+        if self.task.approval_pending:
+            approval = "The canary's approval is pending. It takes effect after a resume, and cannot be undone then."
         detail = join_text((self._describe_closed_gates() or who, meanwhile, approval))
         phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
         return self._build_summary(
@@ -303,11 +305,10 @@ class WaitingTaskSummarizer(TaskSummarizer):
 
     def _iter_canary_decisions(self) -> Iterator[SummaryAction]:
         """Yield the actions for the canary at which the task is paused."""
-        if (canary := self.cluster_state.waiting_canary) is None:
-            return
-        yield self._build_approval(canary, main=False)
-        if self.cluster_state.can_reject:
-            yield self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary)))
+        if (waiting := self.cluster_state.waiting_canary) is not None:
+            yield self._build_approval(waiting, main=False)
+        if self.cluster_state.can_reject and (canary := self.task.plan.canary):
+            yield self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary.name)))
 
 
 def _refer_to_commands(instructions: Remedy) -> str:

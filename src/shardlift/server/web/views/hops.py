@@ -42,7 +42,7 @@ def _describe_hop(number: int, path: UpgradePath, latest: ClusterState) -> tuple
     """Describe a hop. `latest` is the state of the last one that has started."""
     if number > path.begun:
         if number == path.begun + 1 and latest.phase is Phase.PATH_BLOCKED:
-            return SummaryState.NEEDS_OPERATOR, "cannot start yet"
+            return SummaryState.NEEDS_OPERATOR, "paused" if path.paused else "cannot start yet"
         return SummaryState.WAITING, "pending" if path.status is UpgradePathStatus.RUNNING else "canceled"
     return _describe_task(latest.task, latest) if number == path.begun and latest.task else _DONE
 

@@ -16,16 +16,17 @@ _JOB = sa.table(
 _TASK = sa.table(
     "task",
     *map(sa.column, ("id", "status", "execute_times")),
-    *(sa.column(name, sa.Boolean) for name in ("paused", "aborting", "approval_pending")),
+    *(sa.column(name, sa.Boolean) for name in ("paused", "aborting", "approval_pending", "approval_held")),
     sa.column("policy", sa.JSON),
 )
 
 
 def upgrade() -> None:
-    for table, name in (("job", "paused"), ("job", "at_rest"), ("task", "approval_forced")):
+    for table, name in (("job", "paused"), ("job", "at_rest"), ("task", "approval_forced"), ("task", "approval_held")):
         op.add_column(table, sa.Column(name, sa.Boolean(), nullable=False, server_default=sa.false()))
     _copy_controls_to_paths()
     _forget_doubtful_approvals()
+    op.execute(sa.update(_TASK).where(_TASK.c.paused, _TASK.c.approval_pending).values(approval_held=True))
 
 
 def _copy_controls_to_paths() -> None:

@@ -1,8 +1,10 @@
-"""Record each restore until it is complete, so that any process can complete it. That includes the earlier ones."""
+"""Record each restore until it is complete, so that any process can complete it.
+
+The earlier restores were stored before their requests, and may be months old, so they wait for an operator.
+"""
 
 import json
 import uuid
-from datetime import UTC, datetime
 
 import sqlalchemy as sa
 from alembic import op
@@ -24,8 +26,7 @@ def upgrade() -> None:
     query = sa.text("SELECT cluster_id, snapshot, name, name_in_snapshot FROM unfinished_restore")
     for row in op.get_bind().execute(query):
         restores.setdefault((row.cluster_id, row.snapshot), {})[row.name_in_snapshot] = row.name
-    due_at = datetime.fromtimestamp(0, UTC)
     for (cluster_id, snapshot), indices in restores.items():
         record = {"id": uuid.uuid4().hex, "snapshot": snapshot, "indices": indices, "accepted": [*indices.values()]}
-        values = {"id": record["id"], "cluster_id": cluster_id, "record": json.dumps(record), "due_at": due_at}
+        values = {"id": record["id"], "cluster_id": cluster_id, "record": json.dumps(record | {"is_unconfirmed": True})}
         op.execute(records.insert().values(values))
