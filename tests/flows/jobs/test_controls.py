@@ -145,6 +145,15 @@ async def test_id_of_a_finished_hop_pauses_its_path_but_does_not_abort_it(lab) -
 
 
 @pytest.mark.slow
+async def test_refused_approval_between_hops_points_to_the_remaining_work(lab) -> None:
+    first = await run_to_last_node(lab, reindex=False)
+    await run_all(lab)
+    with pytest.raises(RefusedError) as refused:
+        await lab.service.approve(first.id)
+    assert "shardlift status lab-1" in refused.value.remedy
+
+
+@pytest.mark.slow
 async def test_resume_of_a_restart_between_hops_leaves_the_path_paused(lab) -> None:
     await run_to_last_node(lab, reindex=False)
     await run_all(lab)

@@ -4,8 +4,9 @@ from shardlift.access.audit import ACCEPTED, AuditLog, format_actor
 from shardlift.errors import RefusedError
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus
-from shardlift.model.job import Job
+from shardlift.model.job import Job, JobKind
 from shardlift.store.cluster_status import advise_running_task
+from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 
 
@@ -34,9 +35,11 @@ async def require_task_in_progress(store: Store, task: Task, action: str) -> Non
 
 async def advise_next_step(store: Store, task: Task) -> str:
     """Return the remedy for a request that the task's state refuses. The service accepts its commands in that state."""
-    if task.status is TaskStatus.SUCCESS:
-        return "no action is needed"
     cluster = await store.load_cluster(task.cluster_id)
+    if task.status is TaskStatus.SUCCESS:
+        paths = await JobStore(store.database).list_active(JobKind.UPGRADE, cluster.id)
+        pending = advise("the upgrade has further work; `shardlift status {}` shows it", cluster.name)
+        return pending if any(path.is_active for path in paths) else "no action is needed"
     if task.status is TaskStatus.RUNNING:
         running = cluster.running_task
         is_working = running is not None and not (running.is_ending or running.is_paused or running.has_waiting_canary)
