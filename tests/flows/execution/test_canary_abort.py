@@ -219,7 +219,7 @@ async def test_migration_holds_canary_of_failed_rejection(fast_home: Path) -> No
         await lab.service.reject(upgrade.id)
         event = StepEvent("begun", upgrade.total[0], SubStep.CONFIGURATION_BACKUP)
         await lab.run_tasks(trigger_once(event, DriverError("a disk is full")))
-    later = {"host_command", "unfinished_restore", "program_output", "restore_record"}
+    later = {"host_command", "unfinished_restore", "program_output", "restore_record", "task_event"}
     downgrade_database(fast_home / "shardlift.db", "0030", tables.metadata.tables.keys() - later)
     engine = create_engine(f"sqlite:///{fast_home / 'shardlift.db'}")
     schema.upgrade(engine, "head")

@@ -108,6 +108,8 @@ class Controls:
         message = "Pause accepted" + await self._name_group(target)
         if target.task is not None and target.task.approval_pending:
             message += " The pending approval waits until you resume, or approve again."
+        elif target.task is not None and target.task.canary_wait is not None and not target.task.approved:
+            message += " The task stays paused after an approval."
         return message
 
     async def _can_hold(self, job: Job) -> bool:
