@@ -1,5 +1,6 @@
 """Tests that neither an abort nor a failure lets an unapproved canary receive shards."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -259,3 +260,28 @@ async def test_abort_says_why_it_cannot_reject_a_failed_canary(lab) -> None:
     lab.world.kill_node(task.total[1])
     await lab.clock.sleep(10)
     assert "cannot be rejected" in (await lab.service.abort(task.id)).fail_message
+
+
+@pytest.mark.slow
+async def test_abort_keeps_a_canary_that_was_approved_while_its_task_failed(lab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
+    failing = asyncio.Event()
+
+    def fail() -> None:
+        failing.set()
+        raise DriverError("a plugin is missing")
+
+    event = StepEvent("begun", task.total[0], SubStep.CLUSTER_REJOIN)
+    async with lab.run_tasks_in_background(trigger_once(event, fail)) as runner:
+        await failing.wait()
+        while (await lab.reload_cluster()).held_canary is None:
+            await lab.clock.sleep(0.001)
+        await lab.service.approve(task.id)
+        await runner
+    assert (await lab.reload_cluster()).held_canary is not None
+    assert not (await lab.service.abort(task.id)).rejected
+    await lab.clock.sleep(600)
+    assert is_canary_excluded(lab, task.total[0])
+    await lab.service.approve(task.id, force=True)
+    await lab.run_tasks()
+    assert not is_canary_excluded(lab, task.total[0])

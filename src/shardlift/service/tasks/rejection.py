@@ -52,9 +52,10 @@ class RejectionService:
         """Reject the canary of a failed upgrade that was just aborted, if it may have run the new version.
 
         If that is impossible now, it stays held, and the task says why. The runner does the same for a running one.
+        It also stays held after an approval that arrived too late for the failing task to lift its exclusion.
         """
         cluster = await self._store.load_cluster(task.cluster_id)
-        if task.rejected or not is_canary_held(cluster, task):
+        if task.rejected or task.approved or not is_canary_held(cluster, task):
             return
         try:
             await self._reject_held_canary(cluster, await self._store.load_task(task.id), follows_abort=True)
