@@ -33,7 +33,7 @@ _NODES = (ScenarioNode(("cluster_manager", "data", "ingest"), "zone-a", 2.0),) *
 _INDICES = tuple(ScenarioIndex(f"index-{number}", 1, 1, 2**20) for number in range(3))
 _STARTED = """
 SELECT task.cluster_id, task.id, task.kind, task.image_id, task.plan ->> 'undoes', step.node
-FROM step JOIN task ON task.id = step.task_id WHERE step."order" = 0 AND step.status != 'WAITING'
+FROM step JOIN task ON task.id = step.task_id WHERE step."order" = 0 AND step.status IN ('RUNNING', 'SUCCESS')
 """
 _CLOSED_GATE = {"heap_percent": 1.5}
 _HOUR_S = 3600.0

@@ -283,8 +283,7 @@ class Executor:
 
         The journal still records a start time. Otherwise it would look as if the task never reached the node.
         """
-        await self._context.journal.start_step(self._task.id, node, step, self._context.clock.now())
-        await self._record_failure(node, step, error, {})
+        await self._record_failure(node, step, error, {}, is_unstarted=True)
         raise StopRun(node, step, error.message) from None
 
     async def _upgrade_batch(self, batch: tuple[NodePlan, ...]) -> None:
@@ -422,19 +421,27 @@ class Executor:
             await self._end_step(node, step, StepStatus.SUCCESS, outcome)
 
     async def _record_failure(
-        self, node: str, step: SubStep, error: ShardliftError, extra: Mapping[str, object]
+        self,
+        node: str,
+        step: SubStep,
+        error: ShardliftError,
+        extra: Mapping[str, object],
+        *,
+        is_unstarted: bool = False,
     ) -> None:
         desc, evidence = build_failure_report(error, extra)
         _log.warning("sub-step failed", task=self._task.id, node=node, step=step.title, error=error.message)
         outcome = StepResult(desc + self._procedure.get_failure_advice(node, step), evidence)
-        await self._end_step(node, step, StepStatus.FAILED, outcome)
+        await self._end_step(node, step, StepStatus.FAILED, outcome, is_unstarted=is_unstarted)
 
-    async def _end_step(self, node: str, step: SubStep, status: StepStatus, outcome: StepResult) -> None:
+    async def _end_step(
+        self, node: str, step: SubStep, status: StepStatus, outcome: StepResult, *, is_unstarted: bool = False
+    ) -> None:
         at = self._context.clock.now()
         desc = outcome.desc
         evidence = outcome.evidence
         await self._context.journal.end_step(
-            self._task.id, node, step, status=status, desc=desc, evidence=evidence, at=at
+            self._task.id, node, step, status=status, desc=desc, evidence=evidence, at=at, is_unstarted=is_unstarted
         )
         old = self._run.rows[node, step]
         self._run.rows[node, step] = StepRow(

@@ -197,9 +197,7 @@ class Journal:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             if check is not None:
                 check(_decode_control_state((await connection.execute(_CONTROL, {"of_task": task_id})).one()))
-            if order == SubStep.DATA_MIGRATION and await connection.scalar(_STATUS, row) != StepStatus.RUNNING:
-                await add_event(connection, task_id, EventKind.NODE_STARTED, at, node=name)
-            await connection.execute(_START_STEP, row | {"new_progress": dict(inherited_progress or {})})
+            await _record_step_start(connection, row, inherited_progress or {})
 
     async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
         """Reset sub-steps of the given nodes to WAITING.
@@ -237,12 +235,18 @@ class Journal:
         desc: str,
         evidence: Mapping[str, object],
         at: datetime,
+        is_unstarted: bool = False,
     ) -> None:
-        """Record the sub-step's result. A failure is also stored separately, because a retry overwrites the row."""
+        """Record the sub-step's result. A failure is also stored separately, because a retry overwrites the row.
+
+        `is_unstarted`: also record the start. If a crash separated the two, the next run would skip the gates.
+        """
         row = {"of_task": task_id, "of_node": name, "of_order": order, "at": at}
         ended = {"new_status": str(status), "new_desc": desc, "new_evidence": dict(evidence)}
         async with self._open_fenced_transaction() as connection:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
+            if is_unstarted:
+                await _record_step_start(connection, row, {})
             await connection.execute(_END_STEP, row | ended)
             if status is StepStatus.FAILED:
                 cause = get_failure_cause(desc, evidence)
@@ -497,6 +501,12 @@ class Journal:
         async with self._open_fenced_transaction() as connection:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             await connection.execute(change, {"of_task": task_id} | values)
+
+
+async def _record_step_start(connection: AsyncConnection, row: dict[str, Any], progress: Mapping[str, object]) -> None:
+    if row["of_order"] == SubStep.DATA_MIGRATION and await connection.scalar(_STATUS, row) != StepStatus.RUNNING:
+        await add_event(connection, row["of_task"], EventKind.NODE_STARTED, row["at"], node=row["of_node"])
+    await connection.execute(_START_STEP, row | {"new_progress": dict(progress)})
 
 
 def _decode_control_state(row: Row[Any]) -> TaskControlState:
