@@ -36,12 +36,19 @@ class IndexLifetime:
     No engine reports the index IDs in a snapshot, so times are compared instead.
 
     `completed_at_s`: for a rebuilt index, when its original was deleted.
+    `is_renamed`: it was restored or mounted under a new name, at an unknown time, and has its source's creation date.
     """
 
     created_at_s: float | None = None
     replaced_at_s: float | None = None
     restore: Restore | None = None
     completed_at_s: float | None = None
+    is_renamed: bool = False
+
+    def is_newer_than(self, snapshot: ObservedSnapshot) -> bool:
+        """Return whether it is known to have been created or restored after the snapshot started."""
+        since_s = self.restore.at.timestamp() if self.restore else self.created_at_s
+        return since_s is not None and snapshot.started_at is not None and snapshot.started_at.timestamp() < since_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +159,9 @@ def list_index_lifetimes(observation: Observation) -> dict[str, IndexLifetime]:
         restore = None if index.is_searchable_snapshot else observation.restores.get(index.name)
         times_s = (observation.deletions[name] for name in deleted.list_earlier(index.name))
         completed_at_s = min((at_s for at_s in times_s if at_s >= (index.created_at_s or 0)), default=None)
-        lifetimes[index.name] = IndexLifetime(index.created_at_s, restore=restore, completed_at_s=completed_at_s)
+        provided = index.settings.get("index.provided_name", index.name)
+        is_renamed = provided != index.name and not provided.startswith("<")  # that would be date math
+        lifetimes[index.name] = IndexLifetime(index.created_at_s, None, restore, completed_at_s, is_renamed)
     return lifetimes
 
 

@@ -13,9 +13,11 @@ from shardlift.model import Cluster, Observation, ObservedRepository, ObservedSn
 from shardlift.model.backups import BackupMatch, IndexLifetime, SnapshotNeeds, list_index_lifetimes, match_backups
 from shardlift.model.host_report import parse_version
 from shardlift.model.plan import PriorSnapshots
+from shardlift.model.rebuilt_names import IndexNames, is_rebuilt_name
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.release_order import get_release_order
 from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.snapshot_releases import find_restoring_release
 from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods, list_current_versions
 from shardlift.releases.snapshot_formats import VERSION_ERROR
@@ -74,10 +76,12 @@ def _is_fully_listed(repository: ObservedRepository, listed: Collection[str]) ->
 
 @dataclass(frozen=True, slots=True)
 class RestorePoint:
-    """The snapshots that together bring back the data as it was on `version`.
+    """The snapshots that together bring back the data as it was on `version`, which can open all of their indices.
 
     `snapshots`: their names, newest first. `taken_at`: when the oldest started.
-    `missing`: how many indices of that time are in none of them, or None if that is unknown.
+    `missing`: the indices of that time that are in none of them, or None if that is unknown.
+    `newer`: the indices of that time that came after the snapshots. They are later writes, and not missing.
+    `recorded_gap`: how many indices were in no snapshot when the task started. It is set only if `is_verified` is not.
     `lost`: the snapshots that the upgrade has relied on, but that are gone or no longer count as a backup.
     `is_verified`: whether the repositories could be read. Otherwise, this is only what the task has recorded.
     `is_estimated`: no task has recorded when the new version first ran, so a snapshot may be too new.
@@ -88,12 +92,14 @@ class RestorePoint:
     snapshots: tuple[str, ...]
     repositories: tuple[str, ...] = ()
     taken_at: datetime | None = None
-    missing: int | None = 0
+    missing: tuple[str, ...] | None = ()
     lost: tuple[str, ...] = ()
     is_verified: bool = True
     is_estimated: bool = False
     is_before_rebuild: bool = False
     lost_mounts: tuple[str, ...] = ()
+    newer: tuple[str, ...] = ()
+    recorded_gap: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,23 +138,24 @@ def find_ways_back(history: UpgradeHistory, inventory: SnapshotInventory | None)
         recorded = (_get_recorded_point(hop, history) for hop in _split_into_hops(history, ()))
         return WaysBack(_drop_repeated_points(filter(None, recorded)))
     marks = inventory.marks
-    snapshots = marks.mark_snapshots(inventory.snapshots)
+    inventory = replace(inventory, snapshots=marks.mark_snapshots(inventory.snapshots))
     lifetimes = _list_lifetimes(inventory.indices, history.rebuilds)
     points: list[RestorePoint] = []
     matches: list[BackupMatch] = []
 
     def add_rebuild_point(version: Version, since_s: float, until_s: float) -> None:
         replaced = {name: index for name, index in lifetimes if since_s < (index.replaced_at_s or -math.inf) <= until_s}
-        match = match_backups(replaced, snapshots, version)
+        match = match_backups(replaced, inventory.snapshots, version)
         matches.append(match)
         if match.backups:
-            points.append(replace(_build_point(version, replaced, match, inventory), is_before_rebuild=True))
+            point = _build_point(version, replaced, match, history, inventory)
+            points.append(replace(point, is_before_rebuild=True))
 
     since_s = -math.inf
     for hop in _split_into_hops(history, marks.periods):
         add_rebuild_point(hop.version, since_s, hop.no_return_at_s)
         since_s = hop.no_return_at_s
-        point, match = _find_hop_point(hop, history, lifetimes, snapshots, inventory)
+        point, match = _find_hop_point(hop, history, lifetimes, inventory)
         points += filter(None, [point])
         matches.append(match)
     for version in list_current_versions(marks.periods, marks.nodes)[-1:]:
@@ -196,11 +203,10 @@ def _find_hop_point(
     hop: _Hop,
     history: UpgradeHistory,
     lifetimes: Sequence[tuple[str, IndexLifetime]],
-    snapshots: Sequence[ObservedSnapshot],
     inventory: SnapshotInventory,
 ) -> tuple[RestorePoint | None, BackupMatch]:
     """Cover the indices of the hop's time that still exist, and those of its latest snapshot, which may be gone."""
-    at_s, last = hop.no_return_at_s, hop.tasks[-1]
+    at_s, last, snapshots = hop.no_return_at_s, hop.tasks[-1], inventory.snapshots
     if last.status is TaskStatus.SUCCESS:  # the new image can have the same version, or the same snapshot format
         end_s = last.ended_at.timestamp() if hop.period and last.ended_at else at_s
         snapshots = [entry for entry in snapshots if not entry.started_at or entry.started_at.timestamp() <= end_s]
@@ -214,14 +220,19 @@ def _find_hop_point(
         for name, index in lifetimes
         if (index.created_at_s or -math.inf) <= at_s and (index.replaced_at_s is None or at_s < index.replaced_at_s)
     }
+    restored = {name for name, index in indices.items() if index.restore and index.restore.at.timestamp() > at_s}
+    indices |= {name: replace(indices[name], restore=None) for name in restored}
     match = match_backups(indices, snapshots, hop.version)
+    if usable and _list_own_snapshots(hop, history):  # it has all indices, so a copy that it lacks came later
+        restored |= {name for name, index in indices.items() if index.is_renamed and not index.restore}
+    indices = {name: index for name, index in indices.items() if name in match.backups or name not in restored}
     match.unread[:0] = (entry for entry in usable[:1] if entry.indices is None)
     if not indices:
         return None, match
     names = {entry.name for entry in usable}
     is_known = inventory.is_complete
     point = replace(
-        _build_point(hop.version, indices, match, inventory),
+        _build_point(hop.version, indices, match, history, inventory),
         lost=tuple(name for name in recorded.snapshots if name not in names) if recorded and is_known else (),
         is_estimated=hop.period is not None and hop.period.is_estimated,
     )
@@ -231,19 +242,39 @@ def _find_hop_point(
 
 
 def _build_point(
-    version: Version, indices: Collection[str], match: BackupMatch, inventory: SnapshotInventory
+    version: Version,
+    indices: Mapping[str, IndexLifetime],
+    match: BackupMatch,
+    history: UpgradeHistory,
+    inventory: SnapshotInventory,
 ) -> RestorePoint:
-    timed = {(backup.started_at, backup.snapshot, backup.repository) for backup in match.backups.values()}
-    used = sorted(((at, name, repository) for at, name, repository in timed if at is not None), reverse=True)
-    missing = len(indices) - len(match.backups)
+    selected = {(backup.repository, backup.snapshot) for backup in match.backups.values()}
+    used = [snapshot for snapshot in inventory.snapshots if (snapshot.repository, snapshot.name) in selected]
+    absent = {name: index for name, index in indices.items() if name not in match.backups}
+    newer = _select_newer(absent, used, history.rebuilds) if used else set()
+    missing = tuple(sorted(absent.keys() - newer))
+    marks = inventory.marks
     return RestorePoint(
-        version,
-        tuple(name for _, name, _ in used),
-        tuple(dict.fromkeys(repository for _, _, repository in used)),
-        used[-1][0] if used else None,
+        find_restoring_release(used[0], version, marks.periods, marks.nodes) if used else version,
+        tuple(snapshot.name for snapshot in used),
+        tuple(dict.fromkeys(snapshot.repository for snapshot in used)),
+        used[-1].started_at if used else None,
         None if missing and (match.unread or not inventory.is_complete) else missing,
         lost_mounts=tuple(sorted(match.backups.keys() & inventory.lost_mounts)),
+        newer=tuple(sorted(newer)),
     )
+
+
+def _select_newer(
+    indices: Mapping[str, IndexLifetime], used: Sequence[ObservedSnapshot], rebuilds: Sequence[RebuildResult]
+) -> set[str]:
+    """Return the indices that came after all the snapshots. A rebuilt one has older data, so it needs its original."""
+    newer = {name for name, index in indices.items() if index.is_newer_than(used[0])}
+    rebuilt = {result.new for result in rebuilds}
+    if copies := {name for name in newer if name in rebuilt or is_rebuilt_name(name)}:
+        saved = IndexNames(name for snapshot in used for name in snapshot.indices or ())
+        newer -= {name for name in copies if not saved.list_all(name)}
+    return newer
 
 
 def _list_own_snapshots(hop: _Hop, history: UpgradeHistory) -> list[SnapshotRequest]:
@@ -262,8 +293,8 @@ def _get_recorded_point(hop: _Hop, history: UpgradeHistory) -> RestorePoint | No
     if (recorded := _get_record(hop, history)) is None:
         return None
     repositories = tuple(request.repository for request in _list_own_snapshots(hop, history)[-1:])
-    missing = recorded.missing or None
-    return RestorePoint(hop.version, recorded.snapshots, repositories, recorded.taken_at, missing, is_verified=False)
+    point = RestorePoint(hop.version, recorded.snapshots, repositories, recorded.taken_at, None, is_verified=False)
+    return replace(point, recorded_gap=recorded.missing)
 
 
 def _drop_repeated_points(points: Iterable[RestorePoint]) -> list[RestorePoint]:

@@ -89,7 +89,7 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
     sentences = (
         text("{} the {} {} into a new cluster that runs {}.", verb, noun, names, version),
         text("{} is {} old, and later writes are lost.", pronoun, age) if age else "",
-        f"{format_count(point.missing, 'index is', 'indices are')} in no snapshot." if point.missing else "",
+        _describe_gap(point),
         lost if point.lost else "",
         f"{describe_missing_sources(point.lost_mounts)}." if point.lost_mounts else "",
         "Whether it has all indices is unknown." if point.missing is None and point.is_verified else "",
@@ -97,6 +97,14 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
         "No task recorded the start of this upgrade, so verify that it is older." if point.is_estimated else "",
     )
     return WayBack(reference, point.snapshots, join_text(sentences))
+
+
+def _describe_gap(point: RestorePoint) -> str:
+    if point.missing:
+        count = format_count(len(point.missing), "index is", "indices are")
+        return text("{} in no snapshot: {}.", count, format_names([*map(quote_name, point.missing)]))
+    count = format_count(point.recorded_gap, "index was", "indices were")
+    return f"When the upgrade started, {count} in no snapshot." if point.recorded_gap else ""
 
 
 # What is left to do

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.polling.monitor import STALE_S, ClusterReading
@@ -190,13 +191,15 @@ async def describe_last_way_back(service: Service, upgrade: Task) -> str:
     state = await load_cluster_state(service, cluster, upgrade, wait_for_reading=True)
     points = await load_restore_points(service, state, upgrade)
     point = next((point for point in reversed(points) if not point.is_before_rebuild), None)
-    if point is None or (point.snapshots and point.is_verified and point.missing == 0):
+    if point is None or (point.snapshots and point.missing == () and not point.newer):
         return ""
     if not point.snapshots:
         return text("The rollback data is the last way back: {} can restore no snapshot.", str(point.version))
-    if point.missing:
-        indices = format_count(point.missing, "index", "indices")
-        return text("The rollback data is the last way back for {} that no snapshot has.", indices)
+    if unsaved := [*map(quote_name, (*(point.missing or ()), *point.newer))]:
+        count = format_count(len(unsaved), "index", "indices")
+        return text(
+            "The rollback data is the last way back for {} that no snapshot has: {}.", count, format_names(unsaved)
+        )
     return text(
         "The rollback data may be the last way back: Shardlift could not check {}.", format_names(point.snapshots)
     )

@@ -5,6 +5,7 @@ import pytest
 from shardlift.model import EngineKind, Strategy, SubStep, WaitKind
 from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.builder import make_sim_image
+from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.api.lab_views import views
 from tests.support.clusters.worlds import OLD
 from tests.support.tasks.canaries import CANARY, run_until_approval_needed, start_canary_upgrade
@@ -62,7 +63,38 @@ async def test_snapshot_of_every_second_index_is_offered_with_the_exact_gap(view
     await lab.clock.sleep(600)
     await lab.service.approve(task.id)
     await lab.run_tasks()
-    assert "50 indices are in no snapshot" in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
+    text = (await fetch_task_summary(views, task.id))["last_resort"]["text"]
+    assert "50 indices are in no snapshot: index-1, index-11, index-13, index-15, index-17 and 45 more." in text
+
+
+@pytest.mark.lab(nodes=3)
+async def test_index_from_a_rollover_during_the_wait_is_no_gap(views) -> None:
+    lab = views.lab
+    task = await start_canary_upgrade(lab)
+    await lab.clock.sleep(60)
+    lab.world.advance()
+    lab.world.create_index(IndexSpec("logs-000002", 1, 1, MIB))
+    await lab.clock.sleep(60)
+    await lab.service.approve(task.id)
+    await lab.run_tasks()
+    assert "in no snapshot" not in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
+
+
+@pytest.mark.long
+@two_hops
+async def test_rebuild_of_a_rejected_path_keeps_its_version_after_the_next_upgrade(views) -> None:
+    lab = views.lab
+    await start_path(lab)
+    async with lab.run_background_worker():
+        await lab.service.approve((await wait_for_next_canary(lab, 1)).id)
+        rejected = await wait_for_next_canary(lab, 2)
+        await lab.service.reject(rejected.id)
+        await lab.clock.sleep(3600)
+        await lab.service.upgrades.start(UpgradeRequest(lab.cluster.id, IMAGES[-1].id, Strategy.IN_PLACE))
+        await lab.clock.sleep(3600)
+    assert {node.image_id for node in lab.world.nodes.values()} == {IMAGES[-1].id}
+    ways_back = list_ways_back(await fetch_task_summary(views, rejected.id))
+    assert [version for version, _ in ways_back] == [IMAGES[0].reference, IMAGES[1].reference]
 
 
 @pytest.mark.long
