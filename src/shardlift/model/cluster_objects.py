@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Any
 
 from shardlift.model.analysis_files import list_analysis_files
+from shardlift.model.cluster_origin import ClusterOrigin
 from shardlift.model.ism import IsmPosition, IsmState
 
 Body = Mapping[str, Any]
@@ -119,6 +120,7 @@ class ClusterObjects:
     `read_errors`: the error for each of these items, unless a missing permission was the cause.
     `placements`: the settings that decide where each index can start. They are read only for a snapshot.
     `index_files`: the files that the analyzers of each index read. A saved instance has these instead of `indices`.
+    `origin`: what a new cluster needs before it can restore the snapshot. It is read only for a snapshot.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -133,6 +135,7 @@ class ClusterObjects:
     is_ilm_stopped: bool = False
     placements: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     index_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    origin: ClusterOrigin | None = None
 
     @property
     def ism(self) -> IsmState:

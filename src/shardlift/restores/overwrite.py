@@ -13,7 +13,7 @@ from shardlift.access.audit import PREVIEW, set_audit_action
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.calls import NAMES_PER_CHANGE, split_names
-from shardlift.engine.protocol import Engine
+from shardlift.engine.protocol import Engine, SystemIndicesApi
 from shardlift.errors import (
     BusyError,
     EngineError,
@@ -28,8 +28,9 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
+from shardlift.model import Cluster, EngineKind, ObservedSnapshot, Snapshot, SnapshotState
 from shardlift.model.changes import ClosingResult, ClusterChange
+from shardlift.model.cluster_origin import SecurityKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
@@ -41,7 +42,7 @@ from shardlift.planning.restore.safety_snapshot import (
     list_unsaved_indices,
     warn_about_unassigned_primaries,
 )
-from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
+from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SECURITY_PREFIXES, SYSTEM_PREFIXES
 from shardlift.planning.roles import is_data_node
 from shardlift.restores.recorder import RestoreRecorder
 from shardlift.snapshots.leftovers import delete_leftovers
@@ -121,6 +122,7 @@ class OverwriteGuard:
         if not self.plan.is_destructive:
             return SafetySnapshotResult()
         require_permission(Permission.OVERWRITE)
+        await self._require_admin_certificate()
         await self._require_no_data_on_absent_nodes()
         if confirm != self.target.name:
             if failure := await self.snapshots.find_verification_error(self.target, repository):
@@ -155,6 +157,20 @@ class OverwriteGuard:
         if unsaved:  # a node may have left during the snapshot
             await self._require_no_data_on_absent_nodes()
         return SafetySnapshotResult(snapshot, unsaved)
+
+    async def _require_admin_certificate(self) -> None:
+        """Raise RefusedError if OpenSearch's security plugin would not let the account replace its index."""
+        api = self._get_security_plugin()
+        if api is not None and not await api.is_unrestricted():
+            raise RefusedError(
+                f"the security plugin of {self.target.name} allows only its admin certificate to restore users",
+                remedy=advise("run `{}`", advise_adoption(self.target) + " --client-cert FILE"),
+            )
+
+    def _get_security_plugin(self) -> SystemIndicesApi | None:
+        """Return the API of OpenSearch's security plugin, if the restore includes its index."""
+        is_restored = self.target.engine is EngineKind.OPENSEARCH and self.plan.security_indices
+        return self.engine.system_indices if is_restored else None
 
     async def _require_no_data_on_absent_nodes(self) -> None:
         """Raise RefusedError if the safety snapshot cannot save an index that a returning node would bring back."""
@@ -213,22 +229,29 @@ class OverwriteGuard:
     async def wait_for_security_index(self) -> tuple[str, ...]:
         """Wait up to a minute for the security index to be restored, because native users are rejected until then.
 
-        Returns a warning if Shardlift's account no longer works.
+        Returns a warning if Shardlift's account no longer works, or if OpenSearch has not loaded the restored users.
         """
         deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
-        status = None
+        status, is_reloaded = None, False
         while SECURITY_FEATURE in self.plan.feature_states and not deadline.has_expired():
             self.engine.logins.set_starting_nodes(node.name for node in self.target.nodes)
             try:
                 restored = (await self.engine.restores.fetch_progress()).restored
                 status = None
-                if not any(index.left for index in restored if index.index.startswith(".security")):
+                if not any(index.left for index in restored if index.index.startswith(SECURITY_PREFIXES)):
+                    if (plugin := self._get_security_plugin()) is not None:
+                        await plugin.reload_security([node.name for node in self.target.nodes])
+                        is_reloaded = True
                     break
             except EngineError as error:
                 status = error.status
             await self.clock.sleep(_POLL_S)
         self.engine.logins.set_starting_nodes(())
         self.engine.logins.lift()
+        if SecurityKind.from_indices(self.plan.security_indices) is SecurityKind.PLUGIN and not is_reloaded:
+            prefix = "_plugins" if self.target.engine is EngineKind.OPENSEARCH else "_opendistro"
+            flush = request("DELETE {}/_security/api/cache", prefix)
+            return (advise("the restored users cannot log in yet. Once the restore has ended, send {}", flush),)
         if status not in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
             return ()
         return (
@@ -318,7 +341,8 @@ class OverwriteGuard:
         Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.
         """
         names = [name for name, kind in self.existing_names.items() if kind is not NameKind.ALIAS]
-        return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
+        has_only_system_indices = all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
+        return has_only_system_indices and not self.plan.replaces_user_data
 
     def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
         if error.is_retryable:

@@ -38,6 +38,7 @@ from shardlift.planning.restore.patterns import add_rebuilt_indices
 from shardlift.snapshots.disk_watch import SnapshotDiskWatch
 from shardlift.snapshots.leftovers import explain_vanished_snapshot
 from shardlift.snapshots.listing import SnapshotLister
+from shardlift.snapshots.origin import read_origin
 from shardlift.snapshots.repository import (
     add_repository,
     fetch_repository_location,
@@ -256,6 +257,9 @@ async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | No
     except EngineError as error:
         _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
         return None
+    if get_cluster_type(cluster.driver).real:
+        with suppress(EngineError):
+            objects = replace(objects, origin=await read_origin(engine, objects.indices))
     with suppress(EngineError):  # without them, a restore checks the allocation filters after it has started
         return replace(objects, placements=await engine.restores.fetch_placement_settings())
     return objects

@@ -222,3 +222,51 @@ def test_similarly_named_index_is_not_treated_as_backing_index() -> None:
     members = (".ds-logs-000001", "partial-.ds-logs-2026.01.05-000002", ".fs-logs-2026.01.05-000003")
     contents = SnapshotContents(("records-logs-000001", ".ds-logs-a-000001", *members), ("logs", "logs-a"))
     assert (*make_restore_plan("logs", contents=contents).indices,) == members
+
+
+EVERYTHING = RestoreOptions(global_state=True, feature_states=("*",))
+PLUGIN_INDICES = SnapshotContents(("books", ".kibana_1", ".opendistro_security", ".opendistro-ism-config", ".tasks"))
+
+
+def test_all_feature_states_include_security_and_hidden_indices() -> None:
+    contents = SnapshotContents(
+        ("books", ".kibana_1", ".security-7", ".ml-anomalies-shared", ".ds-.fleet-results-000001"),
+        (".fleet-results",),
+        feature_states={
+            "kibana": (".kibana_1",),
+            "security": (".security-7",),
+            "fleet": (".ds-.fleet-results-000001",),
+        },
+    )
+    existing = {".security-7": NameKind.INDEX, ".security": NameKind.ALIAS}
+    plan = plan_restore(contents, "", RenamePattern(), existing, RestoreContext(EVERYTHING, features_only=True))
+    assert plan.feature_states == ("fleet", "kibana", "security")
+    assert plan.names == ("books", ".ml-anomalies-shared")
+    assert plan.aliases
+
+
+def test_without_feature_states_the_security_index_is_replaced() -> None:
+    existing = dict.fromkeys((".opendistro_security", ".tasks"), NameKind.INDEX)
+    plan = plan_restore(PLUGIN_INDICES, "", RenamePattern(), existing, RestoreContext(EVERYTHING))
+    assert plan.names == ("books", ".kibana_1", ".opendistro_security")
+    assert plan.replaced == (".opendistro_security",)
+    assert not plan.replaces_user_data
+    assert plan.aliases
+    assert plan.left_out == (".opendistro-ism-config", ".tasks")
+
+
+def test_global_state_alone_leaves_the_security_index() -> None:
+    plan = plan_restore(PLUGIN_INDICES, "", RenamePattern(), {}, RestoreContext(RestoreOptions(global_state=True)))
+    assert plan.names == ("books",)
+
+
+def test_undo_command_may_name_the_security_index() -> None:
+    context = RestoreContext(RestoreOptions(replace=True, feature_states=("security",)))
+    existing = {".opendistro_security": NameKind.INDEX}
+    plan = plan_restore(PLUGIN_INDICES, ".opendistro_security", RenamePattern(), existing, context)
+    assert plan.names == plan.replaced == (".opendistro_security",)
+
+
+def test_system_indices_of_all_features_are_not_renamed() -> None:
+    with pytest.raises(UsageError, match="own name"):
+        plan_restore(PLUGIN_INDICES, "", RenamePattern.from_template("old-*"), {}, RestoreContext(EVERYTHING))

@@ -132,7 +132,9 @@ def restore(
     global_state: Annotated[
         bool, typer.Option("--global-state", help="Replace cluster settings, templates, pipelines and scripts.")
     ] = False,
-    feature_states: Annotated[str, typer.Option(help="Elasticsearch feature states to replace, such as kibana.")] = "",
+    feature_states: Annotated[
+        str, typer.Option(help="Feature states to replace, such as security or kibana, or '*' for all.")
+    ] = "",
     repository: Annotated[
         str,
         typer.Option(metavar="NAME", help="Where the safety snapshot goes, if that is ambiguous. Not the source."),

@@ -20,10 +20,15 @@ from shardlift.model.upgrade_periods import can_restore
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.restore.selection import (
+    ALL_FEATURES,
     AUDIT_LOG,
     BACKING_PREFIXES,
+    SECURITY_FEATURE,
+    SECURITY_PREFIXES,
     SYSTEM_PREFIXES,
     RestoreSelection,
+    list_other_system_names,
+    list_plain_security_indices,
     select_features,
     select_snapshot_indices,
 )
@@ -93,6 +98,16 @@ class RestorePlan:
     def is_destructive(self) -> bool:
         return bool(self.replaced or self.global_state or self.feature_states)
 
+    @property
+    def replaces_user_data(self) -> bool:
+        """Whether it overwrites more than the security index, which even an empty cluster has."""
+        return not all(name.startswith(SECURITY_PREFIXES) for name in self.replaced)
+
+    @property
+    def security_indices(self) -> list[str]:
+        """The indices with users and roles that are restored like any index, because no feature state has them."""
+        return [name for name in self.names if name.startswith(SECURITY_PREFIXES)]
+
 
 def plan_restore(
     contents: SnapshotContents,
@@ -110,22 +125,26 @@ def plan_restore(
     options = context.options
     features = select_features(contents, context.options)
     only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
+    security = list_plain_security_indices(contents) if SECURITY_FEATURE in features else []
+    wanted = wanted and (",".join(name for name in wanted.split(",") if name not in security) or NO_INDICES)
     contents = _exclude_unfinished_copies(contents, wanted, renaming, context.unfinished)
     selection = select_snapshot_indices(
         contents, NO_INDICES if only_state else wanted or "*", (context.saved_objects or ClusterObjects()).data_streams
     )
     names = _exclude_live_system_indices(selection.names, wanted, renaming, {} if options.replace else existing_names)
+    system = list_other_system_names(contents, selection.streams) if ALL_FEATURES in options.feature_states else []
+    names = _add_system_names(names, [*(name for name in system if name not in existing_names), *security], renaming)
     left_out = {*selection.left_out, *selection.names} - {*names}
     if context.features_only:
         features |= _find_feature_states(names, contents, renaming, {} if options.replace else existing_names)
-    feature_indices = {index: index for feature in sorted(features) for index in contents.feature_states[feature]}
+    feature_indices = {index: index for name in sorted(features) for index in contents.feature_states.get(name, ())}
     names = [name for name in names if name not in feature_indices]
     indices, streams = _compute_new_names(names, selection, renaming, context)
     if missing := sorted({*indices, *feature_indices} & contents.incomplete):
         raise IncompleteSnapshotError(missing)
     _require_no_later_copies(indices, existing_names)
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
-    replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
+    replaceable = [*(new for old, new in indices.items() if options.replace and old not in in_new_streams), *security]
     replaced = dict.fromkeys(new for new in replaceable if existing_names.get(new) in _REPLACEABLE)
     # No response lists a data stream's backing indices, so one with an unusual name could collide with a closed index.
     unsure = [_rename_backing_index(name, renaming) for name in contents.indices if streams and name.startswith(".")]
@@ -142,10 +161,12 @@ def plan_restore(
     }
     _require_same_streams(detached, context.streams)
     sizes = contents.sizes or {}
+    owners = {old: new for old, new in (indices | streams).items() if old not in security}
     return RestorePlan(
         names=(*indices, *streams),  # OpenSearch's security plugin does not resolve data streams to indices
         indices=indices | feature_indices,
-        aliases=not replaced and _can_engine_restore_aliases(indices | streams, existing_names, context.saved_objects),
+        aliases=replaced.keys() <= {*security}
+        and _can_engine_restore_aliases(owners, existing_names, context.saved_objects),
         bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *feature_indices)),
         left_out=tuple(sorted(left_out - {*feature_indices})),
         streams=streams,
@@ -203,6 +224,18 @@ def _require_no_later_copies(indices: Mapping[str, str], existing_names: Mapping
                     format_index_deletion(copies[0]),
                 ),
             )
+
+
+def _add_system_names(names: Sequence[str], system: Sequence[str], renaming: RenamePattern) -> list[str]:
+    """Add the system indices that come with the requested feature states."""
+    if system and renaming.pattern:
+        raise UsageError(
+            f"the feature states include {quote_name(system[0])}, which only works under its own name",
+            field="rename",
+            value=renaming.replacement,
+            remedy="restore the feature states separately, with --indices '-*'",
+        )
+    return [*dict.fromkeys((*names, *system))]
 
 
 def _has_no_user_data(contents: SnapshotContents) -> bool:

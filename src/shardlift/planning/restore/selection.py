@@ -18,7 +18,10 @@ SYSTEM_PREFIXES = (".", "ilm-history-", "top_queries-")
 BACKING_PREFIXES = (".ds-", ".fs-")  # the engines rename only the part after these prefixes
 AUDIT_LOG = "security-auditlog-"  # every secured OpenSearch cluster creates one a day
 SECURITY_FEATURE = "security"
-_SECURITY = (".security", ".opendistro_security")
+ALL_FEATURES = "*"
+SECURITY_PREFIXES = (".security", ".opendistro_security")
+# ISM's jobs refer to the UUIDs of the original indices, and its policies would start before they can be suspended.
+_ISM_PREFIXES = (".opendistro-ism-", ".opendistro-job-scheduler-lock")
 _BACKING_MARKER = re.compile(r"(?<=[.-])[df]s-")
 _DATE = re.compile(r"\d{4}\.\d\d\.\d\d")
 
@@ -74,10 +77,10 @@ def select_snapshot_indices(
     left_out = {
         name
         for name in matched
-        if name.startswith(_SECURITY) or (name.startswith(SYSTEM_PREFIXES) and name not in explicit)
+        if name.startswith(SECURITY_PREFIXES) or (name.startswith(SYSTEM_PREFIXES) and name not in explicit)
     }
     if matched == left_out and wanted != NO_INDICES:
-        raise _make_empty_selection_error(wanted, sorted(left_out), contents)
+        raise _make_empty_selection_error(wanted, sorted(left_out))
     return RestoreSelection(tuple(sorted(matched - left_out)), streams, tuple(sorted(left_out)))
 
 
@@ -90,8 +93,9 @@ def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[
             value="true",
             remedy="choose a different snapshot, or restore without the global state",
         )
+    available = {*contents.feature_states, *([SECURITY_FEATURE] if list_plain_security_indices(contents) else ())}
     for feature in options.feature_states:
-        if feature not in contents.feature_states:
+        if feature not in {*available, ALL_FEATURES}:
             raise UsageError(
                 f"the snapshot has no feature state {quote_name(feature)}",
                 field="feature_states",
@@ -100,8 +104,24 @@ def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[
                 if contents.feature_states
                 else "only Elasticsearch 7.12 and later have feature states; name the system indices instead",
             )
-    implied = contents.feature_states.keys() - {SECURITY_FEATURE} if options.global_state else set()
-    return set(options.feature_states) or implied
+    implied = available - {SECURITY_FEATURE} if options.global_state else set()
+    return available if ALL_FEATURES in options.feature_states else set(options.feature_states) or implied
+
+
+def list_plain_security_indices(contents: SnapshotContents) -> list[str]:
+    """Return the indices with users and roles, unless a feature state has them, as in Elasticsearch 7.12 and later."""
+    if SECURITY_FEATURE in contents.feature_states:
+        return []
+    return [name for name in contents.indices if name.startswith(SECURITY_PREFIXES)]
+
+
+def list_other_system_names(contents: SnapshotContents, streams: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the indices and data streams that start with a dot, and that no feature state contains."""
+    in_features = {index for indices in contents.feature_states.values() for index in indices}
+    excluded = in_features.union(*streams.values())
+    names = [name for name in contents.indices if name not in excluded]
+    names += (stream for stream, members in streams.items() if in_features.isdisjoint(members))
+    return [name for name in names if name.startswith(".") and not name.startswith(SECURITY_PREFIXES + _ISM_PREFIXES)]
 
 
 def _match_names(pattern: str, names: set[str], index_names: IndexNames) -> set[str]:
@@ -111,21 +131,17 @@ def _match_names(pattern: str, names: set[str], index_names: IndexNames) -> set[
     return {name for name in names if is_index_match(pattern, name)}
 
 
-def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents: SnapshotContents) -> UsageError:
+def _make_empty_selection_error(wanted: str, left_out: Collection[str]) -> UsageError:
     names = format_names([*map(quote_name, left_out)])
     if not left_out:
         problem = "nothing in the snapshot"
         remedy = "specify different indices, or choose a different snapshot"
-    elif others := [name for name in left_out if not name.startswith(_SECURITY)]:
+    elif others := [name for name in left_out if not name.startswith(SECURITY_PREFIXES)]:
         problem = f"only system indices: {names}"
         remedy = f"Shardlift restores system indices only if you specify them by name, such as {quote_name(others[0])}"
     else:
         problem = f"only system indices with users and roles: {names}. Shardlift does not restore them as indices"
-        remedy = (
-            f"restore the feature state {SECURITY_FEATURE}"
-            if SECURITY_FEATURE in contents.feature_states
-            else "see `shardlift docs backups#users-and-roles`"
-        )
+        remedy = f"restore the feature state {SECURITY_FEATURE}"
     return UsageError(f"{wanted} matches {problem}", field="indices", value=wanted, remedy=remedy)
 
 
