@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.model import Cluster, CopyState, EngineKind, Image, Node, Version
-from shardlift.simulator import membership
+from shardlift.simulator import global_state, membership
 from shardlift.simulator.deciders import find_allocation_blockers
 from shardlift.simulator.entities import IndexSpec, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.world import SimWorld
@@ -56,6 +56,7 @@ def build_world(
     world = SimWorld(nodes, sim_indices, copies, clock)
     world.elected = next(node.name for node in nodes if node.is_master_eligible)
     membership.reconfigure_voters(world)
+    global_state.add_built_in_objects(world)
     data_nodes = [node for node in nodes if node.is_data_node]
     offsets = itertools.cycle(range(len(data_nodes)))
     for copy in copies:

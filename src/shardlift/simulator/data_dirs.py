@@ -94,6 +94,7 @@ def _capture_metadata(cluster: SimClusterState) -> PersistedMetadata:
         snapshots=set(cluster.snapshots),
         policy_steps=dict(cluster.surroundings.steps),
         failed_steps=dict(cluster.surroundings.failed_steps),
+        step_details=dict(cluster.surroundings.step_details),
         ism_jobs=deepcopy(cluster.surroundings.ism_jobs),
     )
 
@@ -110,6 +111,7 @@ def _restore_metadata(cluster: SimClusterState, state: PersistedMetadata) -> Non
     cluster.moves, cluster.reindexing, cluster.copies = [], {}, []
     surroundings = cluster.surroundings
     surroundings.steps, surroundings.failed_steps = state.policy_steps, state.failed_steps
+    surroundings.step_details = state.step_details
     surroundings.ism_jobs, surroundings.merges, surroundings.resizes = state.ism_jobs, {}, {}
     for group, shard in cluster.shards.items():
         disk_copies = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]

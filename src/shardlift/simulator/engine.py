@@ -29,7 +29,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
-from shardlift.model.lifecycle import PolicyError, PolicyStatus
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.observation import Disk, Members
 from shardlift.model.repository_storage import RepositoryRoots
 from shardlift.model.snapshot import RunningSnapshot
@@ -41,7 +41,6 @@ from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.ism_api import SimIsmRequester
-from shardlift.simulator.object_calls import SimObjects
 from shardlift.simulator.observations import (
     build_retention_lease,
     compute_health,
@@ -56,10 +55,13 @@ from shardlift.simulator.observations import (
     list_shards,
     list_unresponsive_nodes,
 )
+from shardlift.simulator.rest_api import SimRequester, respond, supports_closed_indices
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.cluster_objects import RestObjects
 lazy from shardlift.engine.ism import RestIsm
-lazy from shardlift.engine.lifecycle import fetch_ism_status
+lazy from shardlift.engine.lifecycle import fetch_policy_status
+lazy from shardlift.engine.snapshot_policies import SLM_POLICIES, parse_slm_repositories
 
 _DISABLED = 500
 _NOT_FOUND = 400
@@ -91,7 +93,7 @@ class _BaseSimEngine(Engine):
         self._calls = SimCalls(world, self._interceptor, self.logins, credentials)
         self.indices = SimIndices(self._calls)
         self.restores = SimRestores(self._calls)
-        self.objects = SimObjects(self._calls)
+        self.objects = RestObjects(SimRequester(self._calls, "objects"), supports_closed_indices)
         self.ism = RestIsm(SimIsmRequester(self._calls))
 
     async def observe(
@@ -257,12 +259,8 @@ class _BaseSimEngine(Engine):
         await self._calls.change("clear_voting_exclusions", "", membership.clear_exclusions)
 
     async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
-        if engine is EngineKind.OPENSEARCH and self._calls.world.surroundings.ism_policies:
-            return await fetch_ism_status(self.ism, expected)
-        async with self._calls.read("policies") as world:
-            steps = world.surroundings.steps
-            errors = tuple(PolicyError(name, step.action) for name, step in steps.items() if step.has_failed)
-            return PolicyStatus(errors=errors, is_stopped=world.surroundings.is_ilm_stopped)
+        kind = engine if self._world.surroundings.ism_policies else EngineKind.ELASTICSEARCH  # any cluster can run ILM
+        return await fetch_policy_status(SimRequester(self._calls, "policies"), kind, expected)
 
     async def fetch_active_features(self) -> frozenset[str]:
         async with self._calls.read("jobs") as world:
@@ -390,7 +388,7 @@ class _BaseSimEngine(Engine):
             return snapshots.list_running_snapshots(world)
 
     async def list_policy_repositories(self) -> Mapping[str, bool]:
-        return {}
+        return parse_slm_repositories(respond(self._world, SLM_POLICIES))
 
     async def fetch_repository_roots(self) -> Mapping[str, RepositoryRoots]:
         async with self._calls.read("repository_roots") as world:

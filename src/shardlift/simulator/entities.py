@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import Any
 
 from shardlift.model import CopyState, EngineKind, ShardCopy, Version
-from shardlift.model.cluster_objects import PolicyStep
+from shardlift.model.cluster_objects import Body, ObjectKind, PolicyStep
 from shardlift.model.observation import NEW_COPY_REASONS
 from shardlift.model.reindexing import FLOOD_BLOCK, WRITE_BLOCK
 from shardlift.simulator.ism_jobs import IsmJob
@@ -283,12 +283,47 @@ class SimIndex:
         return self.settings.get("index.auto_expand_replicas", "false") != "false"
 
 
+@dataclass(frozen=True, slots=True)
+class StepDetails:
+    """What ILM records about an index beside its position.
+
+    `error`, `retries`: the type and reason of the step's last failure, and the number of automatic retries.
+    `idle_master`: the master and its process, if it has never started the index's asynchronous step.
+    """
+
+    action_ms: int = 0
+    step_ms: int = 0
+    error: Mapping[str, str] = field(default_factory=dict)
+    retries: int = 0
+    idle_master: tuple[str, int | None] | None = None
+
+
+@dataclass(slots=True)
+class SlmRuns:
+    """The results of an SLM policy's runs. The last success and failure are as the engine reports them."""
+
+    last_success: Body = field(default_factory=dict)
+    last_failure: Body = field(default_factory=dict)
+    taken: int = 0
+    failed: int = 0
+    failed_since_success: int = 0
+
+
+@dataclass(slots=True)
+class GlobalState:
+    """The global state in a snapshot. `objects` has the request body that creates each object."""
+
+    persistent: dict[str, str] = field(default_factory=dict)
+    objects: dict[ObjectKind, dict[str, Body]] = field(default_factory=dict)
+    slm_runs: dict[str, SlmRuns] = field(default_factory=dict)
+
+
 @dataclass(slots=True)
 class PersistedMetadata:
     """The part of the cluster state that a master persists to disk. Newer states have a higher `number`.
 
     `snapshots`: the snapshot names that the cluster expects in the repository.
-    `policy_steps`, `failed_steps`, `ism_jobs`: the state of the lifecycle policies, as in `Surroundings`.
+    `policy_steps`, `failed_steps`, `step_details`, `ism_jobs`: the state of the policies, as in `Surroundings`.
     """
 
     number: int
@@ -300,6 +335,7 @@ class PersistedMetadata:
     snapshots: set[str]
     policy_steps: dict[str, PolicyStep] = field(default_factory=dict)
     failed_steps: dict[str, str] = field(default_factory=dict)
+    step_details: dict[str, StepDetails] = field(default_factory=dict)
     ism_jobs: dict[str, IsmJob] = field(default_factory=dict)
 
 
@@ -329,11 +365,18 @@ class SimRepository:
 
 @dataclass(slots=True)
 class SimSnapshotIndex:
-    """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing."""
+    """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing.
+
+    `step`, `failed_step`, `details`, `rollover`: its ILM state at the end of the snapshot, as in `Surroundings`.
+    """
 
     index: SimIndex
     documents: list[int]
     complete: bool = True
+    step: PolicyStep | None = None
+    failed_step: str | None = None
+    details: StepDetails | None = None
+    rollover: str | None = None
 
 
 @dataclass(slots=True)

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from shardlift.engine.failures import INDEX_EXISTS
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
-from shardlift.model.cluster_objects import Body
+from shardlift.model.cluster_objects import Body, ObjectKind
 from shardlift.simulator.entities import IndexSpec, SimIndex
 from shardlift.simulator.world import SimWorld
 
@@ -42,8 +42,16 @@ def _find_template(world: SimWorld, index: str) -> Body:
         for template in world.surroundings.templates.values()
         if any(fnmatchcase(index, pattern) for pattern in template["index_patterns"])
     ]
-    definition: Body = max(matching, key=lambda entry: entry.get("priority", 0), default={}).get("template", {})
-    return definition
+    chosen: Body = max(matching, key=lambda entry: entry.get("priority", 0), default={})
+    components = world.surroundings.objects.get(ObjectKind.COMPONENT_TEMPLATE, {})
+    parts = [
+        body.get("template", {})
+        for body in (*(components.get(name, {}) for name in chosen.get("composed_of", ())), chosen)
+    ]
+    return {
+        section: {key: value for part in parts for key, value in part.get(section, {}).items()}
+        for section in ("settings", "mappings", "aliases")
+    }
 
 
 def find_write_index(world: SimWorld, name: str) -> SimIndex | None:

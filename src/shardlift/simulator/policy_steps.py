@@ -27,7 +27,11 @@ Step = Callable[[SimWorld, SimIndex, Body], bool]
 
 
 class StepError(Exception):
-    """The failure of a step, which moves its index to the error step."""
+    """The failure of a step, which moves its index to the error step. `kind` is the engine's exception type."""
+
+    def __init__(self, reason: str, kind: str = "illegal_state_exception") -> None:
+        super().__init__(reason)
+        self.info = {"type": kind, "reason": reason}
 
 
 def get_steps(action: str) -> Mapping[str, Step]:

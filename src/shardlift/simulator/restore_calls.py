@@ -6,13 +6,15 @@ from shardlift.errors import EngineError
 from shardlift.model import EngineKind, ObservedIndex
 from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
-from shardlift.simulator import restores
+from shardlift.simulator import global_state, restores
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimSnapshotIndex
 from shardlift.simulator.indices import put_index_settings
 from shardlift.simulator.observations import list_indices
+from shardlift.simulator.rest_api import SimRequester, supports_closed_indices
 from shardlift.simulator.snapshots import REPOSITORY, get_stored_snapshots
 from shardlift.simulator.world import SimWorld
+lazy from shardlift.engine.restores import RestRestores
 
 _REFUSED = 400
 
@@ -60,8 +62,8 @@ class SimRestores:
             return {node.node_id: node.address for node in world.nodes.values() if node.up}
 
     async def fetch_policy_steps(self, indices: Sequence[str]) -> Mapping[str, PolicyStep]:
-        async with self._calls.read("policy_steps") as world:
-            return {name: world.surroundings.steps[name] for name in indices if name in world.surroundings.steps}
+        client = RestRestores(SimRequester(self._calls, "policy_steps"), supports_closed_indices)
+        return await client.fetch_policy_steps(indices)
 
     async def delete_data_stream(self, name: str) -> None:
         def apply(world: SimWorld) -> None:
@@ -76,6 +78,10 @@ class SimRestores:
             jobs = dict(world.surroundings.ism_jobs)
             restores.start_restore(world, order, saved, world.delete_index)
             world.surroundings.ism_jobs = jobs  # an overwritten index keeps its UUID
+            source = self._others().get(order.repository, world)
+            if order.global_state and (state := source.saved_states.get(order.snapshot)):
+                global_state.restore(world, state)
+                world.reroute()
 
         await self._calls.change("begin_restore", order.snapshot, apply)
 

@@ -10,13 +10,25 @@ from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, Re
 from shardlift.model.restore_record import HISTORY_UUID
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator import deciders, movement
-from shardlift.simulator.entities import INITIAL_RECOVERY, MIB, Shard, SimIndex, SimIndexRestore, SimSnapshotIndex
+from shardlift.simulator.entities import (
+    INITIAL_RECOVERY,
+    MIB,
+    Shard,
+    SimIndex,
+    SimIndexRestore,
+    SimSnapshotIndex,
+    StepDetails,
+)
 from shardlift.simulator.state import SimClusterState
 
 _BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
 _DURATION_MIN_S = 1.0
 _REFUSED = 400
 _UNASSIGNED_REASON = "NEW_INDEX_RESTORED"
+# ILM starts an `AsyncActionStep` only when an index enters it, and when a new master is elected.
+_ASYNC_STEPS = frozenset(
+    {"aliases", "allocate", "delete", "forcemerge", "readonly", "set-single-node-allocation", "shrink"}
+)
 
 
 def summarize_snapshot(saved: Mapping[str, SimSnapshotIndex]) -> SnapshotContents:
@@ -75,9 +87,11 @@ def start_restore(
         )
         ignored = {*order.ignored_settings, INITIAL_RECOVERY}  # the engines apply the latter only during a shrink
         index.settings = {key: value for key, value in index.settings.items() if key not in ignored}
+        index.settings.setdefault("index.provided_name", saved_index.index.name)
         index.settings |= dict.fromkeys(ISM_OFF, "false") if order.is_exempt_from_ism else {}
         index.settings |= {HISTORY_UUID: f"history-{cluster.now_s}"} if name in replaced else {}
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
+        _restore_ilm_state(cluster, name, saved_index)
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()
             cluster.copies += index.build_copies(shard, _UNASSIGNED_REASON)
@@ -92,6 +106,18 @@ def start_restore(
         cluster.schedule_event(until_s - cluster.now_s, "restore_ended", name)
         from_s = until_s
     cluster.rebuild_routing_table()
+
+
+def _restore_ilm_state(cluster: SimClusterState, name: str, saved: SimSnapshotIndex) -> None:
+    surroundings = cluster.surroundings
+    if saved.rollover:
+        surroundings.rollovers[name] = saved.rollover
+    if saved.failed_step:
+        surroundings.failed_steps[name] = saved.failed_step
+    if saved.step:
+        idle_master = cluster.get_master_process() if saved.step.name in _ASYNC_STEPS else None
+        surroundings.steps[name], surroundings.step_times_s[name] = saved.step, cluster.now_s
+        surroundings.step_details[name] = replace(saved.details or StepDetails(), idle_master=idle_master)
 
 
 def _is_filtered_out(cluster: SimClusterState, index: SimIndex) -> bool:

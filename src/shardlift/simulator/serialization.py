@@ -10,7 +10,9 @@ from pydantic import TypeAdapter
 
 from shardlift.errors import DriverError
 from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, EngineKind, ObservedSnapshot, Version
+from shardlift.simulator import global_state
 from shardlift.simulator.entities import (
+    GlobalState,
     Shard,
     ShardData,
     ShardId,
@@ -64,6 +66,11 @@ def _get_saved_indices_adapter() -> TypeAdapter[dict[str, dict[str, SimSnapshotI
     return TypeAdapter(dict[str, dict[str, SimSnapshotIndex]])
 
 
+@cache
+def _get_saved_states_adapter() -> TypeAdapter[dict[str, GlobalState]]:
+    return TypeAdapter(dict[str, GlobalState])
+
+
 def trim_history(world: SimWorld) -> None:
     """Drop old effects, recoveries and log lines, so that a long-running simulation stays small."""
     del world.effects[:-_EFFECTS_MAX]
@@ -101,6 +108,7 @@ def to_document(world: SimWorld) -> Document:
         "saved_indices": _get_saved_indices_adapter().dump_python(
             world.saved_indices, mode="json", exclude_defaults=True
         ),
+        "saved_states": _get_saved_states_adapter().dump_python(world.saved_states, mode="json", exclude_defaults=True),
         "restores": {name: asdict(restore) for name, restore in world.restores.items()},
         "reindexing": {task: asdict(reindex) for task, reindex in world.reindexing.items()},
         "nodes": [_serialize_node(node) for node in world.nodes.values()],
@@ -161,6 +169,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
         at: list(_SNAPSHOTS.validate_python(snapshots)) for at, snapshots in document.get("archived", {}).items()
     }
     world.saved_indices = _get_saved_indices_adapter().validate_python(document.get("saved_indices", {}))
+    world.saved_states = _get_saved_states_adapter().validate_python(document.get("saved_states", {}))
     world.restores = {name: SimIndexRestore(**entry) for name, entry in document.get("restores", {}).items()}
     world.reindexing = {task: SimReindexTask(**entry) for task, entry in document.get("reindexing", {}).items()}
     world.nodes = {
@@ -169,6 +178,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
     for name, host in _get_hosts_adapter().validate_python(document.get("hosts", {})).items():
         for field_name in _HOST_FIELDS:
             setattr(world.nodes[name], field_name, getattr(host, field_name))
+    global_state.add_built_in_objects(world)
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository = SimRepository(**document.get("repository", {}))
     world.repository_disabled = document.get("repository_disabled", False)

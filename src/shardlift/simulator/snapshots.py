@@ -19,7 +19,7 @@ from shardlift.model.repository_storage import Place, Volatility
 from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.verification import describe_unshared_storage
-from shardlift.simulator import movement
+from shardlift.simulator import global_state, movement
 from shardlift.simulator.entities import MIB, SimIndex, SimNode, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
@@ -64,6 +64,21 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     cluster.schedule_event(seconds, "snapshot_ended", name, start_ms + int(seconds * 1000 / cluster.speed))
 
 
+def mark_as_other_tools(cluster: SimClusterState, name: str) -> None:
+    """Remove Shardlift's mark from a snapshot."""
+    cluster.snapshots[name] = replace(cluster.snapshots[name], is_own=False)
+
+
+def share_repository(source: SimClusterState, target: SimClusterState, *, is_read_only: bool) -> None:
+    """Register the repository of one cluster, with the snapshots that it has now, as that of another."""
+    target.snapshots = {
+        name: replace(snapshot, is_own=False, foreign=snapshot.is_own or snapshot.foreign)
+        for name, snapshot in source.snapshots.items()
+    }
+    target.saved_indices, target.saved_states = dict(source.saved_indices), dict(source.saved_states)
+    target.repository_location, target.repository_read_only = source.repository_location, is_read_only
+
+
 def delete_snapshot(cluster: SimClusterState, name: str) -> None:
     """Delete a snapshot, even if it is still running.
 
@@ -71,6 +86,7 @@ def delete_snapshot(cluster: SimClusterState, name: str) -> None:
     """
     deleted = cluster.snapshots.pop(name, None)
     cluster.saved_indices.pop(name, None)
+    cluster.saved_states.pop(name, None)
     cluster.repository.written.pop(name, None)
     if deleted is not None and deleted.state is SnapshotState.RUNNING:
         cluster.snapshotting = frozenset()
@@ -242,8 +258,11 @@ def _finish_snapshot(cluster: SimClusterState, name: str, at_ms: int) -> str:
     if running is None or running.state is not SnapshotState.RUNNING:
         return ""  # The snapshot was deleted.
     missing = [group[0] for group in cluster.snapshotting if cluster.find_primary(group) is None]
+    cluster.saved_states[name], surroundings = global_state.capture(cluster), cluster.surroundings
     for index, saved in cluster.saved_indices.get(name, {}).items():
         saved.complete = index not in missing
+        saved.step, saved.failed_step = surroundings.steps.get(index), surroundings.failed_steps.get(index)
+        saved.details, saved.rollover = surroundings.step_details.get(index), surroundings.rollovers.get(index)
     failed = len(missing)
     state = SnapshotState.PARTIAL if failed else SnapshotState.SUCCESS
     version = _get_master_version(cluster) or running.version  # the master that finishes it writes its metadata

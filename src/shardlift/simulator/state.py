@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, ObservedSnapshot
 from shardlift.simulator.ailments import Ailments
 from shardlift.simulator.entities import (
+    GlobalState,
     ScheduledEvent,
     Shard,
     ShardData,
@@ -77,6 +78,7 @@ class SimClusterState:
         self.archives: dict[str, str] = {}  # locations of read-only repositories, by name
         self.archived: dict[str, list[ObservedSnapshot]] = {}  # snapshots at earlier locations
         self.saved_indices: dict[str, dict[str, SimSnapshotIndex]] = {}  # by snapshot and name
+        self.saved_states: dict[str, GlobalState] = {}  # by snapshot
         self.restores: dict[str, SimIndexRestore] = {}
         self.reindexing: dict[str, SimReindexTask] = {}
         self.failed_writes = 0
@@ -168,6 +170,11 @@ class SimClusterState:
                 size = int(self.indices[task.old].copy_bytes * task.count_copied(self.now_s) / task.total)
                 sizes[task.new] = max(size, sizes.get(task.new, 0))
         return sizes
+
+    def get_master_process(self) -> tuple[str, int | None]:
+        """Return the name and the process ID of the elected master. There must be one."""
+        master = self.nodes[self.elected or ""]
+        return master.name, master.pid
 
     def get_setting(self, key: str) -> str:
         return self.transient.get(key, self.persistent.get(key, self.configured.get(key, "")))

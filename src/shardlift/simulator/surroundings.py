@@ -2,17 +2,19 @@
 
 from dataclasses import dataclass, field
 
-from shardlift.model.cluster_objects import Body, PolicyStep
-from shardlift.simulator.entities import SimForceMerge
+from shardlift.model.cluster_objects import Body, ObjectKind, PolicyStep
+from shardlift.simulator.entities import SimForceMerge, SlmRuns, StepDetails
 from shardlift.simulator.ism_jobs import IsmJob, IsmPolicyDocument
 
 
 @dataclass(slots=True)
 class Surroundings:
-    """The objects that only trials and tests create. They are not saved with the simulation.
+    """The built-in objects, and those that only trials and tests create. They are not saved with the simulation.
 
     `templates`: the composable index templates, with flat settings.
-    `policies`: the phases of each ILM policy.
+    `policies`, `policy_fields`: the phases of each ILM policy, and its other fields.
+    `objects`: the request bodies of the other objects in the global state.
+    `slm_runs`, `slm_due_ms`, `slm_snapshots`: the results, the next run and the running snapshot of each SLM policy.
     `ism_policies`, `ism_jobs`: ISM's policies, and the progress of each index that it manages.
     `steps`: the position of each index that ILM has started on.
     `step_times_s`: when each index reached its current step, or with ISM its action.
@@ -32,7 +34,13 @@ class Surroundings:
 
     templates: dict[str, Body] = field(default_factory=dict)
     policies: dict[str, Body] = field(default_factory=dict)
+    policy_fields: dict[str, Body] = field(default_factory=dict)
+    objects: dict[ObjectKind, dict[str, Body]] = field(default_factory=dict)
+    slm_runs: dict[str, SlmRuns] = field(default_factory=dict)
+    slm_due_ms: dict[str, int] = field(default_factory=dict)
+    slm_snapshots: dict[str, str] = field(default_factory=dict)
     steps: dict[str, PolicyStep] = field(default_factory=dict)
+    step_details: dict[str, StepDetails] = field(default_factory=dict)
     ism_policies: dict[str, IsmPolicyDocument] = field(default_factory=dict)
     ism_jobs: dict[str, IsmJob] = field(default_factory=dict)
     step_times_s: dict[str, float] = field(default_factory=dict)
@@ -49,8 +57,10 @@ class Surroundings:
     ism_hidden_indices: set[str] = field(default_factory=set)
     ism_hidden_policies: set[str] = field(default_factory=set)
     is_ilm_stopped: bool = False
+    is_slm_stopped: bool = False
 
     def forget_index(self, name: str) -> None:
-        for by_index in (self.steps, self.ism_jobs, self.failed_steps, self.merges, self.resizes, self.rollovers):
+        ilm_state = self.steps, self.failed_steps, self.step_details
+        for by_index in (*ilm_state, self.ism_jobs, self.merges, self.resizes, self.rollovers):
             by_index.pop(name, None)
         self.followed.discard(name)

@@ -23,6 +23,8 @@ _KNOWN_SETTING_PREFIXES = (
     "cluster.metadata.",
     "cluster.max_shards_per_node",
     "indices.recovery.",
+    "indices.lifecycle.",
+    "slm.",
     "search.",
     "action.",
 )

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from shardlift.engine.calls import Call
+from shardlift.simulator.responses import apply_filter_path
 from tests.support.clusters.engine_servers import FakeResponse, ReceivedRequest
-from tests.support.clusters.rest_cluster import apply_filter_path
 
 DATA = Path(__file__).parents[2] / "data" / "engine"
 DEFAULTS = {

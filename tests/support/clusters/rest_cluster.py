@@ -10,11 +10,12 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
+
+from shardlift.simulator.responses import apply_filter_path
 
 _GIB = 2**30
 _CREATED = "136408227"  # the version ID of indices created by OpenSearch 2.19.4
@@ -266,26 +267,6 @@ class RestCluster:
                 for node_id, member in self._get_joined_nodes().items()
             }
         }
-
-
-def apply_filter_path(value: object, paths: list[list[str]]) -> object:
-    """Filter a response as the `filter_path` parameter does. A path that ends at a value keeps its whole subtree."""
-    if any(not path for path in paths):
-        return value
-    if isinstance(value, list):
-        filtered = [apply_filter_path(item, paths) for item in value]
-        return [item for item in filtered if item not in ({}, [])]
-    if not isinstance(value, dict):
-        return {}
-    result = {}
-    for key, inner in value.items():
-        subpaths = [
-            path[1:] for path in paths if path[0] in ("*", key) or ("*" in path[0] and fnmatchcase(key, path[0]))
-        ]
-        subtree = apply_filter_path(inner, subpaths) if subpaths else {}
-        if subtree not in ({}, []):
-            result[key] = subtree
-    return result
 
 
 class QuietServer(ThreadingHTTPServer):

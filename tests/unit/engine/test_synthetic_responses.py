@@ -9,6 +9,7 @@ import pytest
 from shardlift.engine import calls, parsers, readiness, snapshots
 from shardlift.engine.rest import RestEngine
 from shardlift.model.backups import Mount
+from shardlift.simulator.responses import apply_filter_path
 from tests.support.answers.recording import (
     UPGRADER,
     Exchange,
@@ -17,7 +18,6 @@ from tests.support.answers.recording import (
     load_cluster_info,
     load_recorded_response,
 )
-from tests.support.clusters.rest_cluster import apply_filter_path
 
 ES_7, ES_8, ES_9 = "elasticsearch:7.17.29", "elasticsearch:8.19.21", "elasticsearch:9.2.4"
 
