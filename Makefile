@@ -134,6 +134,7 @@ else
 	@$(MAKE) sim SEEDS=500 ARGS="--first 7000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 8000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 8001000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 8002000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 9000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 20000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1020000"

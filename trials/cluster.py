@@ -19,7 +19,7 @@ PROJECT = "trial"
 OLD = make_sim_image("2.19.4")
 TARGET = make_sim_image("3.4.0")
 IMAGES = (OLD, TARGET)
-_ILM_IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.19.4", "9.1.4"))
+ILM_IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.19.4", "9.1.4"))
 
 
 def has_ilm(seed: int) -> bool:
@@ -29,7 +29,7 @@ def has_ilm(seed: int) -> bool:
 
 def choose_images(seed: int) -> tuple[Image, ...]:
     """Return the images from which and to which a trial upgrades."""
-    return _ILM_IMAGES if has_ilm(seed) else IMAGES
+    return ILM_IMAGES if has_ilm(seed) else IMAGES
 
 
 def build_cluster_record(scenario: TrialScenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:

@@ -21,6 +21,7 @@ from trials.rebuilds.trial import RebuildTrial
 from trials.recovery.scenario import generate_recovery_scenario, is_recovery_seed
 from trials.recovery.trial import RecoveryTrial
 from trials.repositories import FIRST_REPOSITORY_SEED, RepositoryTrial
+from trials.restores.new_cluster import FIRST_NEW_CLUSTER_SEED, NewClusterTrial
 from trials.restores.trial import FIRST_RESTORE_SEED, RestoreTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
 from trials.scenario import generate_scenario, has_only_returning_node
@@ -34,6 +35,7 @@ _GC_THRESHOLD = 50_000
 _KINDS: tuple[tuple[int, Callable[[int, Path, Path], Trial]], ...] = (
     (FIRST_CONTROL_SEED, ControlTrial),
     (FIRST_REPOSITORY_SEED, RepositoryTrial),
+    (FIRST_NEW_CLUSTER_SEED, NewClusterTrial),
     (FIRST_RESTORE_SEED, RestoreTrial),
     (FIRST_WAY_BACK_SEED, WayBackTrial),
     (FIRST_GROUP_SEED, GroupTrial),

@@ -1,1 +1,1 @@
-"""Trials of restores into a cluster with ISM policies, and of the weeks that follow them."""
+"""Trials of restores into a cluster with ISM policies or into an empty one, and of the days that follow them."""

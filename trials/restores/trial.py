@@ -1,6 +1,5 @@
 """A trial in which an operator restores indices from a snapshot that is days old, and then leaves them to ISM."""
 
-import random
 from collections.abc import Collection, Mapping
 from copy import deepcopy
 from pathlib import Path
@@ -13,7 +12,6 @@ from shardlift.simulator import ism, snapshots
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.index_creation import find_write_index
-from shardlift.simulator.interceptors import NullInterceptor
 from shardlift.simulator.ism_steps import get_age_ms
 from shardlift.summary.data import SummaryState
 from shardlift.summary.state_loader import load_cluster_state
@@ -21,6 +19,7 @@ from shardlift.summary.summaries import summarize_cluster
 from trials.ism_policies import send_ism_requests
 from trials.process import KilledError
 from trials.restores.cluster import DAY_S, RETENTION_DAYS, create_indices, pass_time
+from trials.restores.killer import RestoreKiller
 from trials.scenario import ScenarioNode, TrialScenario, flip_coin
 from trials.trial import Trial
 
@@ -30,28 +29,6 @@ _NODES = (ScenarioNode(("cluster_manager", "data", "ingest"), "zone-a", 2.0),) *
 _SNAPSHOT = "saved"
 _SETTLE_S = 60.0
 _KILL_POINTS_MAX = 24
-
-
-class _Killer(NullInterceptor):
-    """Kills the caller at a random request or response, from the first change of an index on."""
-
-    def __init__(self, rng: random.Random) -> None:
-        self._points_left = rng.randint(0, _KILL_POINTS_MAX)
-        self._has_begun = False
-
-    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
-        del effect
-        self._has_begun |= call in {"close_index", "begin_restore"}
-        self._count(f"before {call} {where}")
-
-    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
-        if effect:
-            self._count(f"after {call} {where}")
-
-    def _count(self, point: str) -> None:
-        self._points_left -= self._has_begun
-        if self._points_left == -1:
-            raise KilledError(point)
 
 
 class RestoreTrial(Trial):
@@ -143,7 +120,7 @@ class RestoreTrial(Trial):
             await self._complete_restore(service)
 
     def _build_doomed_service(self, service: Service) -> Service:
-        backend = SimBackend(self.world, self.images, _Killer(self.rng))
+        backend = SimBackend(self.world, self.images, RestoreKiller(self.rng, _KILL_POINTS_MAX))
         return Service(service.store.database, backend, self.settings, self.clock, "doomed")
 
     async def _recover(self, service: Service) -> None:
