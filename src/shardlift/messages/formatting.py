@@ -1,5 +1,6 @@
 """Human-readable formatting of numbers, times and lists. `--json` output keeps the raw values."""
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
@@ -13,6 +14,8 @@ _TIERS = 3  # a node with at least this many tiers is shown as a plain data node
 _NAMES_SHOWN = 5
 _EACH_MAX = 3
 _SAME_SUBJECTS_MAX = 20
+_COUNT = re.compile(r"(?<!\S)\d{1,12} [a-z]")
+_EACH = ", in each case"
 _SHORT_S = 10
 _MINUTE_S = 60
 _HOUR_S = 3600
@@ -98,7 +101,7 @@ def _is_repetitive(group: Sequence[Mapping[str, Any]]) -> bool:
 
 def _collapse_group(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
     first = group[0]
-    merged = {**first, "subject": format_names(_split_subjects(group)), **_merge_details(group)}
+    merged = {**first, "subject": format_names(_split_subjects(group)), **_merge_reasons_and_details(group)}
     for part in ("evidence", "remedy"):
         if any(finding[part] != first[part] for finding in group):
             merged[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
@@ -114,14 +117,26 @@ def merge_repeated_findings(findings: Iterable[Mapping[str, Any]]) -> list[Mappi
     for finding in findings:
         groups[finding["rule"], finding["severity"], finding["reason"], finding["remedy"]].append(finding)
     return merge_shared_causes(
-        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group), **_merge_details(group)}
+        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group)}
+        | _merge_reasons_and_details(group)
         for group in groups.values()
     )
 
 
-def _merge_details(group: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
+def _merge_reasons_and_details(group: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """A count in the reason is true of each finding, and must not read as their total."""
+    reason = group[0]["reason"]
+    if _COUNT.search(reason) and len({finding["subject"] for finding in group}) > 1:
+        reason = reason.removesuffix(_EACH) + _EACH
     details = list(dict.fromkeys(detail for finding in group for detail in finding.get("details", ())))
-    return {"details": details} if details else {}
+    return {"reason": reason} | ({"details": details} if details else {})
+
+
+def remove_count(reason: str) -> str:
+    """Return what stays the same when the count in a reason changes: the words before it, and the last word."""
+    if (count := _COUNT.search(reason)) is None:
+        return reason
+    return reason[: count.start()] + reason.removesuffix(_EACH).rpartition(" ")[2].removesuffix("s")
 
 
 def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
@@ -129,9 +144,11 @@ def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
 
 
 def _split_subjects(group: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return each name in the findings' subjects once. A truncated list of names stays whole."""
+    """Return each name in the findings' subjects once. A truncated list, or a list of shards, stays whole."""
     subjects = (finding["subject"] for finding in group)
-    names = (name for text in subjects for name in ([text] if text.endswith(" more") else text.split(", ")))
+    names = (
+        name for text in subjects for name in ([text] if text.endswith(" more") or "[" in text else text.split(", "))
+    )
     return list(dict.fromkeys(names))
 
 

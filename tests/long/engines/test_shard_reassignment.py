@@ -212,7 +212,8 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
         finding for finding in (await managed.service.check(upgrade)).findings if finding.rule == "drain_can_end"
     )
     log_progress(str(warning))
-    assert "2 replicas stay unassigned until you approve the canary" in warning.reason
+    assert "replicas stay unassigned until you approve the canary" in warning.reason
+    assert len(warning.subject.split(", ")) == 2, "it lists both replicas"
     task = await managed.service.upgrade(upgrade)
     canary = cluster.get_node(task.total[0])
     async with cluster.run_in_background() as driving:

@@ -1,18 +1,21 @@
 """Tests that the findings for a large cluster are condensed to fit on one screen."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from shardlift.cli.connection.session import Session
-from shardlift.cli.display.announcements import announce_warnings
+from shardlift.cli.display.announcements import announce_warnings, select_new_warnings
 from shardlift.cli.display.findings import add_findings, split_copyable_parts
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
-from shardlift.messages.formatting import merge_repeated_findings
-from shardlift.model import Finding
+from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
+from shardlift.model import Finding, StuckCopies
+from shardlift.planning.advice.blocked_copies import report_stuck_copies
 from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
+from tests.support.clusters.observations import make_rule_input
 from tests.support.clusters.samples import IMAGE, make_cluster
 from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
 
@@ -205,3 +208,49 @@ def test_terminal_never_cuts_blockers_or_text_to_copy(capsys, finding) -> None:
 def test_piped_output_is_not_cut(capsys) -> None:
     print_findings([make_warning(details=_MANY_DETAILS)])
     assert "message 49." in capsys.readouterr().out
+
+
+def warn_about_replicas(copies: dict[str, int]) -> list[dict[str, object]]:
+    """Return the warnings about the canary's replicas, given their number for each index."""
+    stuck = tuple(
+        StuckCopies(index, "n1", "same_shard", False, count, tuple(range(count)), ()) for index, count in copies.items()
+    )
+    forecast = SimpleNamespace(stuck=stuck, unlisted_held=0, unlisted_kept=0, exhaustive=True)
+    return [finding.as_dict() for finding in report_stuck_copies(make_rule_input(), forecast, canary="n1")]
+
+
+def test_replicas_of_all_indices_are_one_warning_that_keeps_their_shards(capsys) -> None:
+    print_findings(warn_about_replicas({"a": 2, "b": 2, "c": 1}))
+    out = " ".join(capsys.readouterr().out.split())
+    assert out.count("unassigned until you approve") == 1
+    assert "a[0, 1] on n1, b[0, 1] on n1, c[0] on n1" in out
+
+
+@pytest.mark.parametrize("subjects", [2, 9], ids=["merged", "collapsed"])
+def test_count_of_one_finding_is_not_shown_as_the_total(subjects: int) -> None:
+    findings = [make_finding("a", f"n{at}") | {"reason": "1 shard has no copy"} for at in range(subjects)]
+    (merged,) = merge_repeated_findings(collapse_findings(findings))
+    assert merged["reason"] == "1 shard has no copy, in each case"
+
+
+def test_replica_warning_is_not_repeated_after_a_rollover() -> None:
+    session = Session()
+    select_new_warnings(session, warn_about_replicas({f"logs-{at}": 1 for at in range(9)}))
+    assert select_new_warnings(session, warn_about_replicas({f"logs-{at}": 1 for at in range(1, 12)})) == []
+
+
+@pytest.mark.parametrize(
+    ("later", "is_new"),
+    [
+        ({"reason": "2.19.4 changes 2 defaults of this cluster", "remedy": "set both"}, False),
+        ({"subject": "n2"}, False),
+        ({"subject": "n2", "remedy": "fix n2"}, True),
+        ({"reason": "3.4.0 changes 1 default of this cluster"}, True),
+        ({"reason": "2.19.4 changes 1 default of a plugin"}, True),
+    ],
+    ids=["count", "subject", "subject and remedy", "version", "problem"],
+)
+def test_warning_is_announced_again_only_if_it_needs_another_action(later, is_new: bool) -> None:
+    session, first = Session(), make_warning(reason="2.19.4 changes 1 default of this cluster")
+    select_new_warnings(session, [first])
+    assert bool(select_new_warnings(session, [first | later])) is is_new

@@ -1,7 +1,6 @@
 """Tests that `shardlift check` forecasts each node's evacuation and verifies the forecast with the engine."""
 
 import itertools
-import re
 from pathlib import Path
 
 import pytest
@@ -85,7 +84,7 @@ async def test_check_warns_if_engine_rejects_shard_move_that_planner_allows(lab:
     report = await run_check(lab)
     findings = get_evacuation_findings(report)
     assert findings
-    assert sorted({re.sub(r"\d+", "<count>", reason) for _, reason in findings}) == wording
+    assert sorted({reason for _, reason in findings}) == wording
     assert {severity for severity, _ in findings} == {Severity.WARN}, "another copy of each shard is started"
     assert report.plan is not None
 

@@ -256,7 +256,7 @@ def test_replicas_unassigned_until_canary_approval_are_reported(wording) -> None
     assert plan is not None
     (finding,) = (candidate for candidate in findings if candidate.rule == "drain_can_end")
     assert finding.subject.endswith(f" on {plan.nodes[0].name}")
-    assert "2" in finding.reason.split()
+    assert len(finding.subject.split(", ")) == 2, "it lists both replicas"
     assert finding.reason == wording
     assert f'PUT books/_settings {{"{INDEX_ROUTING}total_shards_per_node": null}}' in finding.remedy
     assert "--no-canary" in finding.remedy

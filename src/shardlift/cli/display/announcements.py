@@ -8,7 +8,7 @@ from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console, print_notice
 from shardlift.cli.display.screen import can_redraw, print_log_line
-from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
+from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize, remove_count
 from shardlift.model.finding import Severity
 from shardlift.model.host_report import RehearsalResult
 from shardlift.model.stages import SNAPSHOT_STAGE, Stage
@@ -31,17 +31,18 @@ type _CheckOrStart = (
 def select_new_warnings(session: Session, findings: Iterable[FindingDocument]) -> list[FindingDocument]:
     """Return the warnings that this command has not shown yet, and remember them as shown.
 
-    The evidence is not compared, because it can change between two checks. A warning about a later hop is shown again
-    if its remedy has become due.
+    Evidence, counts and lists of indices change between two checks. So a known warning is shown again only if it has
+    both another first subject and another remedy, or if its remedy has become due in a later hop.
     """
     warnings = collapse_findings(finding for finding in findings if finding["severity"] == Severity.WARN)
-    new = [warning for warning in warnings if _get_key(warning) not in session.shown_warnings]
-    session.shown_warnings.update(map(_get_key, new))
+    new = [warning for warning in warnings if session.shown_warnings.isdisjoint(_list_keys(warning))]
+    session.shown_warnings.update(key for warning in warnings for key in _list_keys(warning))
     return new
 
 
-def _get_key(finding: FindingDocument) -> tuple[str, ...]:
-    return finding["rule"], finding["subject"], finding["reason"], finding.get("timing", "")
+def _list_keys(finding: FindingDocument) -> list[tuple[str, ...]]:
+    kind = finding["rule"], remove_count(finding["reason"]), finding.get("timing", "")
+    return [(*kind, finding["subject"].partition(", ")[0]), (*kind, finding["remedy"])]
 
 
 def announce_warnings(

@@ -1,7 +1,7 @@
 """Findings about shard copies that cannot be relocated, according to the allocation model or the engine."""
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.messages.formatting import pluralize
@@ -181,31 +181,35 @@ def report_stuck_copies(
 
 
 def _build_finding(rule_input: RuleInput, stuck: StuckCopies, *, of_canary: bool = False) -> Finding:
-    shards = ", ".join(map(str, stuck.shards)) + (" and more" if stuck.copies > len(stuck.shards) else "")
+    """The reason has no count, so that views merge the findings of all indices and nodes with one cause."""
     fix = suggest_allocation_remedy(rule_input, stuck.index, stuck.decider)
-    copies = pluralize(stuck.copies, "copy", "copies")
     if stuck.held:
-        reason = f"{copies} cannot be relocated, and their shards have no other started copy ({stuck.decider})"
+        reason = f"shard copies cannot be relocated, and their shards have no other started copy ({stuck.decider})"
     elif of_canary:
         reason = (
-            f"{pluralize(stuck.copies, 'replica stays', 'replicas stay')} unassigned until you approve the canary, "
+            "replicas stay unassigned until you approve the canary, "
             f"because no other node can hold them ({stuck.decider})"
         )
         without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
         fix = f"approve it soon, or {without}, or {fix}"
     else:
         reason = (
-            f"{copies} cannot be relocated ({stuck.decider}); their shards have other started copies, so the engine "
-            "can rebuild them when the node rejoins"
+            f"shard copies cannot be relocated ({stuck.decider}); their shards have other started copies, so the "
+            "engine can rebuild them when the node rejoins"
         )
     return (blocks if stuck.held else warns)(
-        f"{stuck.index}[{shards}] on {stuck.node}",
+        _format_subject(stuck.index, stuck.shards, stuck.node, stuck.copies),
         reason=reason,
         evidence="; ".join(f"{decision.decider} {decision.explanation}" for decision in stuck.decisions)
         or "no other data node",
         remedy=fix,
         rule=RULE,
     )
+
+
+def _format_subject(index: str, shards: Sequence[int], node: str, total: int = 0) -> str:
+    omitted = max(total, len(shards)) - len(shards[:_SHARDS_MAX])
+    return f"{index}[{', '.join(map(str, shards[:_SHARDS_MAX]))}{f' and {omitted} more' * bool(omitted)}] on {node}"
 
 
 def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]) -> tuple[Finding, ...]:
@@ -228,8 +232,8 @@ def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]
         ]
         findings.append(
             (blocks if held else warns)(
-                f"{index}[{', '.join(str(rejected.move.shard) for rejected in group[:_SHARDS_MAX])}] on {move.source}",
-                reason=f"the engine would reject {len(group)} of the planned relocations",
+                _format_subject(index, [rejected.move.shard for rejected in group], move.source),
+                reason="the engine would reject planned relocations",
                 evidence=f"to {move.target}: {'; '.join(reasons) or 'no reason given'}",
                 remedy=suggest_allocation_remedy(rule_input, index, decider),
                 rule=RULE,
@@ -254,9 +258,8 @@ def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterabl
         }
         findings.append(
             blocks(
-                f"{index}[{', '.join(str(copy.shard) for copy in group[:_SHARDS_MAX])}] on {source}",
-                reason=f"the engine cannot relocate {pluralize(len(group), 'shard copy', 'shard copies')} "
-                "to any other node",
+                _format_subject(index, [copy.shard for copy in group], source),
+                reason="the engine cannot relocate shard copies to any other node",
                 evidence="; ".join(sorted(reasons)[:_SHARDS_MAX]) or "no reason given",
                 remedy="raise the limit on concurrent recoveries that the engine reports"
                 if group[0].can_move == "throttled"
