@@ -143,8 +143,8 @@ class FreshSnapshots:
 
 
 def describe_snapshot_stage(request: SnapshotRequest) -> Stage:
-    """Describe a complete snapshot."""
-    text = f"{request.name} is complete, in repository {quote_name(request.repository)}"
+    """Describe a complete snapshot in the past tense, because the stored stage outlasts it."""
+    text = f"{request.name} was taken, in repository {quote_name(request.repository)}"
     if not request.skipped:
         return Stage(SNAPSHOT_STAGE, text)
     lacks = f"{text}, but the {' and '.join(request.skipped)} were not saved with it"

@@ -5,6 +5,7 @@ import math
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 
 from shardlift.engine.protocol import Engine
 from shardlift.engine.snapshot_search import SnapshotSearch
@@ -15,6 +16,7 @@ from shardlift.model import Cluster, ObservedNode, ObservedRepository, ObservedS
 from shardlift.model.abandoned_history import find_original_repository, get_repository_location
 from shardlift.model.backups import REPOSITORY, SnapshotNeeds
 from shardlift.model.snapshot_marks import SnapshotMarks
+from shardlift.model.snapshot_releases import find_release
 from shardlift.model.upgrade_periods import UpgradePeriods, mark_required_versions, reconcile_periods
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
@@ -24,15 +26,28 @@ from shardlift.store.store import Store
 
 @dataclass(frozen=True)
 class VersionHistory:
-    """A cluster's upgrade periods and current nodes, which determine the version that a snapshot needs."""
+    """A cluster's upgrade periods and current nodes, which determine the version that a snapshot needs.
+
+    `known_since`: the cluster's releases before that time are unknown.
+    `writable`: the repositories that the cluster writes to. Those of a read-only one may be another cluster's.
+    """
 
     periods: UpgradePeriods
     nodes: Sequence[ObservedNode]
+    known_since: datetime
+    writable: Collection[str]
 
     def mark_snapshots(self, snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
-        """Return the snapshots with `required_version` set."""
+        """Return the snapshots with `required_version` set, and with the known release in place of a range."""
         marked = mark_required_versions((snapshot.observed for snapshot in snapshots), self.periods, self.nodes)
-        return tuple(replace(snapshot, observed=new) for snapshot, new in zip(snapshots, marked, strict=True))
+        named = map(self._name_release, marked)
+        return tuple(replace(snapshot, observed=new) for snapshot, new in zip(snapshots, named, strict=True))
+
+    def _name_release(self, snapshot: ObservedSnapshot) -> ObservedSnapshot:
+        is_recent = snapshot.started_at is not None and snapshot.started_at >= self.known_since
+        is_known = snapshot.is_own or (is_recent and snapshot.repository in self.writable)
+        release = find_release(snapshot, self.periods, self.nodes) if is_known else None
+        return snapshot if release is None else replace(snapshot, version=str(release))
 
 
 @dataclass(frozen=True)
@@ -111,7 +126,9 @@ class SnapshotLister:
     async def fetch_version_history(self, cluster: Cluster, engine: Engine) -> VersionHistory:
         nodes = await engine.fetch_nodes()
         recorded = (await self._store.load_cluster(cluster.id)).upgrade_periods
-        return VersionHistory(reconcile_periods(recorded, nodes), nodes)
+        starts = (datetime.fromtimestamp(node.started_at_ms / 1000, UTC) for node in nodes if node.started_at_ms)
+        writable = {repository.name for repository in await engine.list_repositories() if not repository.read_only}
+        return VersionHistory(reconcile_periods(recorded, nodes), nodes, min([cluster.created_at, *starts]), writable)
 
 
 async def find_snapshots_by_name(cluster: Cluster, engine: Engine, name: str) -> list[ObservedSnapshot]:

@@ -140,7 +140,7 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
     if restored := [index for index in outcome.copied if index.snapshot]:
         snapshots = format_names(sorted({index.snapshot for index in restored}))
         description = f"{_describe_copies(restored)}, from {snapshots}"
-        yield Fact("Snapshot", description, "This also verifies that the snapshot can be restored")
+        yield Fact("Snapshot", description, "This also verified that the snapshot could be restored")
     if sampled := [index for index in outcome.copied if not index.snapshot]:
         yield Fact("Sample", _describe_copies(sampled), "A sample contains no segments from older versions")
     if any(index.documents < (index.total_documents or 0) for index in restored):

@@ -24,7 +24,7 @@ def read_output(books, *words: str, code: int = 0, submit_only: bool = False) ->
 @pytest.mark.long
 def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(books) -> None:
     before = read_output(books, *UPGRADE, "--canary", "--watch", "--until", "approval")
-    (name,) = re.findall(r"Snapshot: (before-[\d-]+) is complete", before)
+    (name,) = re.findall(r"Snapshot: (before-[\d-]+) was taken", before)
     assert before.count("Check: the cluster is ready") == 1
     assert f"The last usable snapshot, {name}, is " in before
     end = read_output(books, "task", "approve", "books", "--watch")
@@ -76,7 +76,7 @@ def test_printed_command_rebuilds_old_indices_after_a_confirmation(books, fast_h
     assert books("task", "list", "books", "--json")[1]["tasks"] == []
     done = read_output(books, *command.split()[1:], "--yes")
     assert done.index("Snapshot: before-") < done.index("Rebuild: finished for index-") < done.index("was upgraded")
-    before_rebuild, before_upgrade = re.findall(r"Snapshot: (before-[\d-]+) is complete", done)
+    before_rebuild, before_upgrade = re.findall(r"Snapshot: (before-[\d-]+) was taken", done)
     assert f"Restore the snapshot {before_upgrade} " in done
     assert f"before their rebuild, restore the snapshot {before_rebuild} " in done
     assert not _INTERNALS.findall(done)

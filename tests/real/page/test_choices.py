@@ -35,9 +35,15 @@ def test_deleted_snapshot_is_not_replaced_by_its_neighbor(site: WebUiServer, con
     page = open_restore_form(site, context)
     site.run_command("snapshot", "delete", "books", "second")
     expect(page.locator("#snapshots")).not_to_contain_text("second")
+    choice = page.locator("select[name=snapshot]")
+    expect(choice.locator("option:checked")).to_have_text("No longer available: second")
     page.get_by_label("New names").fill("restored-*")
+    page.get_by_role("button", name="Restore", exact=True).click()
+    expect(choice, "the browser refuses the form").to_be_focused()
+
+    choice.select_option("first")
     click_button(page, "Restore")
-    expect(page.locator("#restore .error")).to_contain_text("second")
+    expect(page.locator("#restores")).to_contain_text("first")
 
 
 def waive_safeguards(page: Page) -> None:

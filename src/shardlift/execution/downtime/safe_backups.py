@@ -82,8 +82,8 @@ def _describe_rotations(cluster: str, history: AbandonedHistory, repositories: C
     names = format_names([quote_name(name) for name in archives])
     return (
         advise(
-            "new snapshots go to the subdirectory {}, and the earlier ones are in {}; to take a full snapshot now, run "
-            "`shardlift snapshot create {}`",
+            "new snapshots go to the subdirectory {}, and the earlier ones were archived as {}; to take a full "
+            "snapshot now, run `shardlift snapshot create {}`",
             history.directory,
             names,
             cluster,

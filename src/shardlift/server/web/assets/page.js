@@ -53,12 +53,21 @@ function adapt(old, fresh) {
   else adaptChildren(old, fresh);
 }
 
-// The selected option stays selected, even if the server no longer offers it.
+// No other option takes the place of a selected one that the server no longer offers. The user has to choose again.
 function adaptOptions(old, fresh) {
   const [chosen] = old.selectedOptions;
-  if (chosen && ![...fresh.options].some((one) => one.value === chosen.value)) fresh.append(chosen.cloneNode(true));
+  if (chosen && ![...fresh.options].some((one) => one.value === chosen.value)) {
+    const gone = new Option(chosen.disabled ? chosen.text : `No longer available: ${chosen.text}`, chosen.value);
+    gone.disabled = true;
+    fresh.append(gone);
+  }
   adaptChildren(old, fresh);
   if (chosen) old.value = chosen.value;
+  requireOfferedOption(old);
+}
+
+function requireOfferedOption(select) {
+  select.setCustomValidity(select.selectedOptions[0]?.disabled ? "This is no longer available. Choose another." : "");
 }
 
 // An element is never patched into one that submits something else.
@@ -165,6 +174,7 @@ function markOutdatedPlan() {
 }
 
 document.addEventListener("input", markOutdatedPlan);
+document.addEventListener("input", (event) => event.target.nodeName === "SELECT" && requireOfferedOption(event.target));
 
 async function copy(button) {
   const source = button.dataset.copy ? document.getElementById(button.dataset.copy) : button.parentNode.querySelector("code");

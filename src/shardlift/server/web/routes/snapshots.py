@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from http import HTTPStatus
 from urllib.parse import urlencode
 
@@ -32,14 +32,20 @@ _RESTORES_SHOWN = 3  # limit for finished restores
 _RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 
 
+@dataclass(frozen=True, slots=True)
+class _RestoreResult:
+    report: RestoreReport
+    safety_snapshot: str | None
+
+
 @register_live_route(router, "/clusters/{name}/snapshots")
 @authorize_as(Permission.OPEN_PAGE)
 async def show_snapshots(visit: VisitorDep, name: str) -> Response:
     cluster = await visit.load_cluster(name)
-    report = find_result(visit, RestoreReport)
-    if report is None and "result" in visit.request.query_params:  # it has expired, or belongs to another session
+    started = find_result(visit, _RestoreResult)
+    if started is None and "result" in visit.request.query_params:  # it has expired, or belongs to another session
         return RedirectResponse(visit.request.url.path, HTTPStatus.SEE_OTHER)
-    return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({}), report=report))
+    return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({}), started=started))
 
 
 def _list_snapshot_choices(snapshots: Sequence[Snapshot]) -> list[tuple[str, str]]:
@@ -70,7 +76,7 @@ def _describe_flaw(snapshot: ObservedSnapshot) -> str:
 
 
 async def _render_snapshots(
-    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, report: RestoreReport | None = None
+    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, started: _RestoreResult | None = None
 ) -> PageContent:
     async def fetch_snapshots(_last: object) -> tuple[tuple[Snapshot, ...], tuple[SnapshotRestoreState, ...], str]:
         snapshots: tuple[Snapshot, ...] = ()
@@ -89,6 +95,7 @@ async def _render_snapshots(
     snapshots, restores, problem = result or ((), (), "Querying the cluster")
     others = (await visit.service.list_clusters(cluster.project_id)).items
     finished = [entry for entry in restores if entry.status is RestoreStatus.SUCCESS]
+    report = started and _add_safety_snapshot(started, snapshots, is_complete=not problem)
     return render_content(
         "snapshots.html",
         cluster=cluster,
@@ -154,11 +161,8 @@ async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
         form.add_error(visit, error, "snapshot", "rename", "confirm", **aliases)
         return render_full_page(visit, await _render_snapshots(visit, cluster, Form({}), form), status=form.status)
     here = f"/clusters/{started.target.id}/snapshots"
-    report = started.report
-    if started.safety_snapshot:
-        report = replace(report, warnings=(_describe_safety_snapshot(started.safety_snapshot), *report.warnings))
-    if any(iter_restore_problems(asdict(report))):
-        return redirect_to_result(visit, here, report)
+    if started.safety_snapshot or any(iter_restore_problems(asdict(started.report))):
+        return redirect_to_result(visit, here, _RestoreResult(started.report, started.safety_snapshot))
     return redirect_after_change(visit, here)
 
 
@@ -171,8 +175,16 @@ def _read_confirmation(form: Form) -> str:
     return form["confirm"] if form["confirmed_for"] == _serialize_restore(form) else ""
 
 
-def _describe_safety_snapshot(name: str) -> str:
-    return f"the replaced data is in the snapshot {name}. To undo this restore, restore that one with --replace"
+def _add_safety_snapshot(result: _RestoreResult, listed: Sequence[Snapshot], *, is_complete: bool) -> RestoreReport:
+    """Offer the safety snapshot only while the page lists it. `is_complete`: all repositories could be read."""
+    if not (name := result.safety_snapshot):
+        return result.report
+    note = f"the replaced data was saved in the snapshot {name}"
+    if any(entry.observed.name == name for entry in listed):
+        note += ". To undo this restore, restore that one with --replace"
+    elif is_complete:
+        note += ", which no longer exists"
+    return replace(result.report, warnings=(note, *result.report.warnings))
 
 
 @router.get("/clusters/{name}/snapshots/delete")
