@@ -53,10 +53,7 @@ class RestIsm:
         names = {index} if index else {*expected}
         if not state.may_have_policies:
             return IsmState(unmanaged=frozenset(names))
-        # Only a request that names an index lists it if it has no policy. A wildcard fails before OpenSearch 1.3.
-        entries = {} if index else await self._fetch(ISM_MANAGED, parse_entries)
-        for batch in split_names(sorted(names - entries.keys()), _NAMES_PER_EXPLAIN):
-            entries |= await self._fetch(build_explain_call(batch), parse_entries)
+        entries, hidden = await (self._explain(names, {}) if index else self.explain_all(names))
         positions, used = parse_positions(entries)
         # An index keeps the version of the policy that it has started with.
         differs: dict[object, bool] = {}
@@ -69,8 +66,18 @@ class RestIsm:
                 differs[version] = own is None or IsmPolicy(own).outline != IsmPolicy(state.policies[policy]).outline
             positions[name] = replace(positions[name], is_outdated=differs[version])
         unmanaged = frozenset(entries.keys() - positions.keys())
-        hidden = await self._select_existing(names - entries.keys())
         return replace(state, positions=positions, unmanaged=unmanaged, hidden=hidden)
+
+    async def explain_all(self, expected: Collection[str]) -> tuple[dict[str, Json], frozenset[str]]:
+        """Return the entries of the managed and the expected indices, and the expected ones that ISM has omitted."""
+        return await self._explain(expected, await self._fetch(ISM_MANAGED, parse_entries))
+
+    async def _explain(self, names: Collection[str], known: dict[str, Json]) -> tuple[dict[str, Json], frozenset[str]]:
+        """Only a request that names an index lists it if it has no policy. A wildcard fails before OpenSearch 1.3."""
+        entries = dict(known)
+        for batch in split_names(sorted(names - entries.keys()), _NAMES_PER_EXPLAIN):
+            entries |= await self._fetch(build_explain_call(batch), parse_entries)
+        return entries, await self._select_existing(names - entries.keys())
 
     async def _fetch_policies(self) -> tuple[IsmState, Versions]:
         if (listed := await self._fetch(ISM_POLICIES, parse_policies)) is None:

@@ -205,7 +205,7 @@ class RestEngine(RestSnapshots, Engine):
         return work, merging
 
     async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
-        return await fetch_policy_status(self._fetch, engine, expected)
+        return await fetch_policy_status(self._fetch, engine, expected, self.clock.now())
 
     async def fetch_members(self) -> Members:
         return (await self._fetch_members())[0]

@@ -17,10 +17,15 @@ _OPENSEARCH: _Role = {
         "cluster:admin/repository/get",
         "cluster:admin/snapshot/get",
         "cluster:admin/snapshot/status*",  # includes `status[nodes]`, which the master sends during a snapshot
-        "cluster:admin/opensearch/snapshot_management/policy/search",  # shows which repository is the cluster's own
+        # These show which repository is the cluster's own, and whether the policies work.
+        *(f"cluster:admin/opensearch/snapshot_management/policy/{action}" for action in ("search", "explain")),
+        *(f"cluster:admin/opendistro/ism/{action}" for action in ("policy/search", "managedindex/explain")),
         "cluster:admin/indices/dangling/list",
     ],
-    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:monitor/recovery"]}],
+    # ISM checks this index permission for an explanation. A change also needs a cluster permission of its own.
+    "index_permissions": [
+        {"index_patterns": ["*"], "allowed_actions": ["indices:monitor/recovery", ISM_INDEX_PERMISSION]}
+    ],
 }
 _ELASTICSEARCH: _Role = {
     "cluster": [
@@ -31,14 +36,15 @@ _ELASTICSEARCH: _Role = {
         "cluster:admin/xpack/deprecation/info",  # part of `manage`, which may also change settings
     ],
     # Without restricted indices, the engine silently omits its security index.
-    "indices": [{"names": ["*"], "privileges": ["monitor"], "allow_restricted_indices": True}],
+    "indices": [
+        {"names": ["*"], "privileges": ["monitor", "indices:admin/ilm/explain"], "allow_restricted_indices": True}
+    ],
 }
 
 
 _GET_ALIASES = "indices:admin/aliases/get"
 # Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and snapshots. Shardlift saves alias
-# definitions and ISM policies with a snapshot, cancels a running one by deleting it, and cleans up after it. Lifecycle
-# policies are read to report those that have failed.
+# definitions with a snapshot, cancels a running one by deleting it, and cleans up after it.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
@@ -46,11 +52,8 @@ _OPENSEARCH_UPGRADE: _Role = {
         "cluster:admin/voting_config/*",
         *(f"cluster:admin/repository/{action}" for action in ("verify", "_cleanup")),
         *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
-        *(f"cluster:admin/opendistro/ism/{action}" for action in ("policy/search", "managedindex/explain")),
     ],
-    "index_permissions": [
-        {"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*", _GET_ALIASES, ISM_INDEX_PERMISSION]}
-    ],
+    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*", _GET_ALIASES]}],
 }
 _ELASTICSEARCH_UPGRADE: _Role = {
     "cluster": ["manage"],
@@ -58,12 +61,7 @@ _ELASTICSEARCH_UPGRADE: _Role = {
     "indices": [
         {
             "names": ["*"],
-            "privileges": [
-                "indices:admin/flush*",
-                "indices:admin/synced_flush*",
-                _GET_ALIASES,
-                "indices:admin/ilm/explain",
-            ],
+            "privileges": ["indices:admin/flush*", "indices:admin/synced_flush*", _GET_ALIASES],
             "allow_restricted_indices": True,
         }
     ],

@@ -1,11 +1,15 @@
-"""What a cluster itself says about the purpose of its repositories: its snapshot policies, and its remote store."""
+"""What a cluster itself says about its backups: its snapshot policies, their last runs, and its remote store."""
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
-from shardlift.engine.calls import SLM_FIELDS, Call, join_fields
+from shardlift.engine.calls import SLM_FIELDS, Call, Requester, join_fields
+from shardlift.engine.policy_failures import describe_read_failure, format_policy_failure
 from shardlift.engine.transport import Json
+from shardlift.errors import EngineError
 from shardlift.model import ObservedNode, ObservedRepository
+from shardlift.model.lifecycle import ScheduleStatus, SnapshotPolicy
 
 type PolicyRepositories = dict[str, bool]
 """The repositories that policies write to, each with whether one of them saves all indices."""
@@ -18,7 +22,54 @@ SLM_POLICIES = Call(
 )
 # The engine responds with 400 without the plugin, and with 404 before the plugin has created its index.
 SM_POLICIES = Call("GET", "/_plugins/_sm/policies", {"size": "1000"}, accepted_statuses=frozenset({400, 404}))
+SM_RUNS = Call("GET", "/_plugins/_sm/policies/*/_explain", accepted_statuses=SM_POLICIES.accepted_statuses)
+SLM_RUN_FIELDS = tuple(
+    f"snapshot_lifecycle.policies.*.{name}" for name in ("policy.repository", "last_success.time", "last_failure")
+)
+_SM_FAILURES = frozenset({"FAILED", "RETRYING", "TIME_LIMIT_EXCEEDED"})
+_NO_CAUSE = "no cause was recorded"
 _REMOTE_STORE_ATTRIBUTES = ("remote_store.", "remote_publication.")
+
+
+def parse_slm_policies(section: Json) -> tuple[SnapshotPolicy, ...]:
+    """Parse SLM's part of the cluster state. A policy keeps its last failure after later runs have succeeded."""
+    policies = []
+    for name, entry in sorted(section.get("policies", {}).items()):
+        failure = entry.get("last_failure", {})
+        has_failed = failure.get("time", 0) > entry.get("last_success", {}).get("time", 0)
+        cause = format_policy_failure(failure.get("details")) or _NO_CAUSE
+        policies.append(SnapshotPolicy(name, failure=cause if has_failed else ""))
+    return tuple(policies)
+
+
+async def fetch_sm_status(fetch: Requester) -> ScheduleStatus:
+    """Return the SM policies. An account that may only list them still learns whether there are any."""
+    try:
+        return ScheduleStatus(await fetch(SM_RUNS, parse_sm_runs))
+    except EngineError as error:
+        failure = describe_read_failure(error)
+    with suppress(EngineError):
+        if failure.is_denied:
+            policies = await fetch(SM_POLICIES, parse_sm_runs)
+            return ScheduleStatus(policies, unknown=failure if any(entry.is_enabled for entry in policies) else None)
+    return ScheduleStatus(unknown=failure)
+
+
+def parse_sm_runs(body: Json) -> tuple[SnapshotPolicy, ...]:
+    """Parse the explanation of the SM policies, or their list, which has no runs."""
+    policies = (_parse_sm_run(entry.get("sm_policy", entry)) for entry in body.get("policies", ()))
+    return tuple(sorted(policies, key=lambda policy: policy.name))
+
+
+def _parse_sm_run(entry: Json) -> SnapshotPolicy:
+    policy = SnapshotPolicy(entry["name"], is_enabled=entry["enabled"])
+    for workflow in ("creation", "deletion"):
+        run = (entry.get(workflow) or {}).get("latest_execution", {})
+        if run.get("status") in _SM_FAILURES:
+            info = run.get("info", {})
+            cause = format_policy_failure(info.get("cause") or info.get("message")) or _NO_CAUSE
+            return replace(policy, failure=cause, is_deletion=workflow == "deletion")
+    return policy
 
 
 def parse_slm_repositories(state: Json) -> PolicyRepositories:

@@ -79,11 +79,15 @@ class ClusterReading:
 
 @dataclass(slots=True)
 class _CacheEntry:
-    """A cached query result, with its start time, the minimum refresh interval and any refresh in progress."""
+    """A cached query result, with its start time, the minimum refresh interval and any refresh in progress.
+
+    `ttl_s`: how long it is kept, which must exceed the age that any of its callers accepts.
+    """
 
     value: Any = None
     requested_s: float = -math.inf
     min_interval_s: float = 0.0
+    ttl_s: float = _CACHE_TTL_S
     refresh_task: asyncio.Task[None] | None = None
 
 
@@ -134,6 +138,7 @@ class Monitor:
         """
         self._evict_stale_entries()
         entry = self._cache.setdefault(key, _CacheEntry())
+        entry.ttl_s = max(entry.ttl_s, 2 * fresh_s)
         if entry.refresh_task is None and self._clock.elapsed_s() >= entry.requested_s + max(
             fresh_s, entry.min_interval_s
         ):
@@ -150,7 +155,7 @@ class Monitor:
             self._cache = {
                 key: entry
                 for key, entry in self._cache.items()
-                if entry.refresh_task or now_s - entry.requested_s < _CACHE_TTL_S
+                if entry.refresh_task or now_s - entry.requested_s < entry.ttl_s
             }
             self._spans = {key: spans for key, spans in self._spans.items() if key in self._cache}
             self._watermarks = {key: watermarks for key, watermarks in self._watermarks.items() if key in self._cache}

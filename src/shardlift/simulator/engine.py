@@ -260,7 +260,7 @@ class _BaseSimEngine(Engine):
 
     async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
         kind = engine if self._world.surroundings.ism_policies else EngineKind.ELASTICSEARCH  # any cluster can run ILM
-        return await fetch_policy_status(SimRequester(self._calls, "policies"), kind, expected)
+        return await fetch_policy_status(SimRequester(self._calls, "policies"), kind, expected, self.clock.now())
 
     async def fetch_active_features(self) -> frozenset[str]:
         async with self._calls.read("jobs") as world:

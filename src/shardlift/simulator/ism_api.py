@@ -37,7 +37,11 @@ class SimIsmRequester:
 def _describe_context(world: SimWorld, path: str) -> IsmBody:
     """Return the response to one of the requests that show whether ISM has hidden something."""
     responses: dict[str, IsmBody] = {
-        "/_cluster/settings": {"defaults": {ISM_FILTER: "true" if world.surroundings.ism_hidden_policies else "false"}},
+        "/_cluster/settings": {
+            "defaults": {ISM_FILTER: "true" if world.surroundings.ism_hidden_policies else "false"},
+            "persistent": dict(world.persistent),
+            "transient": dict(world.transient),
+        },
         "/_cluster/state/metadata": {"metadata": {"indices": {name: {"state": "open"} for name in world.indices}}},
         "/_plugins/_security/authinfo": {"roles": ["shardlift"]},
         "/_plugins/_security/whoami": {"is_admin": False},

@@ -47,6 +47,7 @@ def describe_metadata(world: SimWorld) -> Json:
         if (stream := index.data_stream) is not None:
             streams.setdefault(stream, {"name": stream, "indices": []})["indices"].append({"index_name": index.name})
     scripts, schedules = objects.get(ObjectKind.STORED_SCRIPT, {}), objects.get(ObjectKind.SLM_POLICY, {})
+    policies = objects.get(ObjectKind.ILM_POLICY, {})
     metadata = {
         "indices": {name: _describe_index(world, index) for name, index in world.indices.items()},
         "data_stream": {"data_stream": streams},
@@ -56,7 +57,7 @@ def describe_metadata(world: SimWorld) -> Json:
         "ingest": _describe_pipelines(objects.get(ObjectKind.INGEST_PIPELINE, {})),
         "search_pipeline": _describe_pipelines(objects.get(ObjectKind.SEARCH_PIPELINE, {})),
         "stored_scripts": {name: body["script"] for name, body in scripts.items()},
-        "index_lifecycle": {"policies": objects.get(ObjectKind.ILM_POLICY, {})},
+        "index_lifecycle": {"policies": {name: {**body, "version": 1} for name, body in policies.items()}},
         "snapshot_lifecycle": {"policies": {name: _describe_slm_entry(world, name) for name in schedules}},
         "lifecycle_operation": {
             "ilm_operation_mode": describe_mode(is_stopped=surroundings.is_ilm_stopped),

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from shardlift.errors import EngineError
-from shardlift.model.cluster_objects import Body, ObjectKind, PolicyStep
+from shardlift.model.cluster_objects import ILM_POLICY, Body, ObjectKind, PolicyStep
 from shardlift.simulator import ism_api, lifecycle, objects, responses, slm
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimIndex
@@ -124,6 +124,10 @@ def _control_policies(world: SimWorld, parts: list[str], body: Body) -> None:
         case [names, "_ilm", "retry"]:
             for index in _find(world, names):
                 lifecycle.retry_step(world, index.name)
+        case [names, "_ilm", "remove"]:
+            for index in _find(world, names):
+                index.settings.pop(ILM_POLICY, None)
+                world.surroundings.steps.pop(index.name, None)
         case _:
             raise _make_unknown_request_error(parts)
 

@@ -9,7 +9,6 @@ from functools import cached_property
 from shardlift.model import (
     Cluster,
     ClusterStatus,
-    Finding,
     Health,
     Image,
     StepRow,
@@ -41,6 +40,7 @@ from shardlift.releases.packages import find_config_dir, find_systemd_unit
 from shardlift.summary.data import SummaryState
 from shardlift.summary.failure import find_first_failure
 from shardlift.summary.phase import Absence, Phase, get_absent_nodes, get_task_phase
+from shardlift.summary.policy_state import PolicyState
 from shardlift.summary.restore_state import RestoreState
 
 _ELECTION_GRACE = timedelta(seconds=30)  # a cluster briefly has no master when its master steps down or stops
@@ -85,7 +85,7 @@ class ClusterState:
     `leftover_settings`: the settings that the ended task has not restored. Not loaded for cluster lists.
     `later_clusters`: the clusters whose upgrades an abort would cancel. Not loaded for cluster lists.
     `rebuild`: a running rebuild that is not part of a path, or one that has ended since the latest task started.
-    `policy_findings`: what is wrong with the lifecycle policies. Only loaded for a summary.
+    `policies`: whether its lifecycle and snapshot policies work. Only loaded while it is idle, or can be approved.
     `restores`: not loaded for a task that has ended, and needs nothing.
     """
 
@@ -107,7 +107,7 @@ class ClusterState:
     leftover_settings: tuple[str, ...] = ()
     later_clusters: tuple[str, ...] = ()
     rebuild: Job | None = None
-    policy_findings: tuple[Finding, ...] = ()
+    policies: PolicyState = field(default_factory=PolicyState)
     restores: RestoreState = field(default_factory=RestoreState)
 
     @cached_property
@@ -185,6 +185,7 @@ class ClusterState:
             or self.unrotated_repositories
             or self.breakages
             or self.restores.needs_operator
+            or self.policies.failing
         ):
             return SummaryState.NEEDS_OPERATOR
         if self.restores.is_running or self.reading.health is None:

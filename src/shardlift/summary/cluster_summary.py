@@ -67,7 +67,12 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
         return _summarize_incomplete_cluster(cluster_state)
     if health is None:
         return _summarize_pending_cluster(cluster)
+    policies = cluster_state.policies
+    unknown = "the status of its policies is unknown" if policies.is_unknown else ""
+    doubt = f"its {policies.failing} need attention" if policies.failing else unknown
     how = "is healthy" if health.status is Health.GREEN else f"is {health.status}"
+    if doubt:
+        how = f"is {health.status}, {'but' if health.status is Health.GREEN else 'and'} {doubt}"
     missing = f"{format_count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
     load = cluster_state.reading.load
     mixed = cluster_state.has_mixed_versions
@@ -81,7 +86,7 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
         else (format_engine_version(cluster.engine, cluster.version),)
     )
     copies = missing or format_count(health.active_shards, "shard copy", "shard copies")
-    facts = (Fact("Health", health.status.capitalize(), copies), Fact("Version", *runs), speed, *more)
+    facts = (Fact("Health", health.status.capitalize(), copies), Fact("Version", *runs), speed, *more, *policies.facts)
     failed = _describe_last_failure(cluster_state)
     if mixed and (rest := _suggest_new_upgrade(cluster_state, "Upgrade the remaining nodes")):
         detail = join_text(
@@ -103,7 +108,8 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
         )
         return Summary(cluster_state.state, headline, join_text((failed, keeps)), (), facts)
     if newer_image is None:
-        return Summary(cluster_state.state, text("{} {} and up to date", cluster.name, how), failed, (), facts)
+        headline = text("{} {}{}", cluster.name, how, "" if doubt else " and up to date")
+        return Summary(cluster_state.state, headline, failed, (), facts)
     headline = text(
         "{} {}. {} is available", cluster.name, how, format_engine_version(newer_image.engine, newer_image.version)
     )
@@ -349,7 +355,8 @@ def make_check_upgrade_action(cluster: Cluster, label: str, image: str) -> Summa
 
 def create_finding_step(finding: Mapping[str, Any], *, with_evidence: bool = False) -> Step:
     """Build an operator step from a stored finding."""
-    title = as_message(f"{finding['subject']}: {finding['reason']}")
+    subject, reason = finding["subject"], finding["reason"]
+    title = as_message(f"{subject}: {reason}" if subject else to_sentence(reason).removesuffix("."))
     remedy = read_remedy(finding)
     evidence = f"Evidence: {finding['evidence'].rstrip('.')}." if with_evidence and finding.get("evidence") else ""
     return Step(title, join_text((as_message(evidence), as_advice(remedy))), commands=remedy.commands)

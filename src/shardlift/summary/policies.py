@@ -1,4 +1,4 @@
-"""What a summary says about lifecycle policies: that ISM is idle, and which policies need an operator."""
+"""What a summary says about policies: that ISM is idle, and which policies need an operator."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -35,7 +35,7 @@ def add_idle_policies(summary: Summary, cluster_state: ClusterState) -> Summary:
 
 def add_policy_steps(summary: Summary, cluster_state: ClusterState) -> Summary:
     """Add a step for each finding about the policies. An approval must be confirmed if a pin will stop the task."""
-    findings = cluster_state.policy_findings
+    findings = cluster_state.policies.findings
     steps = (create_finding_step(finding.as_dict(), with_evidence=True) for finding in findings)
     summary = replace(summary, steps=(*summary.steps, *steps))
     if not (pinned := format_names([finding.subject for finding in findings if finding.rule == PIN_RULE])):

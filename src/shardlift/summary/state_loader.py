@@ -10,7 +10,6 @@ from shardlift.model import (
     Cluster,
     ClusterSettings,
     ClusterStatus,
-    Finding,
     Image,
     Observation,
     Task,
@@ -31,9 +30,9 @@ from shardlift.store.breakages import update_breakages
 from shardlift.store.time_series import load_series
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
 from shardlift.summary.phase import Phase
+from shardlift.summary.policy_state import load_policy_state
 from shardlift.summary.restore_state import load_restore_states
 lazy from shardlift.execution.breakages import BreakageCheck
-lazy from shardlift.planning.policy_findings import iter_policy_findings
 
 _MAX_RECOVERY_TASKS = 20
 _PATIENT_TIMEOUT_S = 12.0  # a request waits 10 s for an election
@@ -88,6 +87,7 @@ async def load_cluster_states(
     states = [
         replace(state, path=paths.get(state.cluster.id), rebuild=rebuilds.get(state.cluster.id)) for state in states
     ]
+    states = await asyncio.gather(*(add_policy_findings(service, state, for_list=True) for state in states))
     return [await _mark_if_unattended(service, state) for state in await _add_restores(service, states)]
 
 
@@ -308,22 +308,13 @@ async def fetch_cluster_details(
     return await service.monitor.fetch_cached(key, query_details, fresh_s, timeout_s)
 
 
-async def add_policy_findings(service: Service, state: ClusterState) -> ClusterState:
-    """Add what is wrong with the lifecycle policies, through a cache. A slow repository cannot delay this."""
-
-    async def query_findings(_last: tuple[Finding, ...] | None) -> tuple[Finding, ...]:
-        async with service.backend.open_engine(state.cluster) as engine:
-            status = await engine.fetch_policy_status(state.reading.nodes[0].engine)
-            if not (status.errors or status.is_stopped or (status.uses_ism and state.has_mixed_versions)):
-                return ()
-            observation = await engine.observe()
-        return tuple(iter_policy_findings(replace(observation, policies=status)))
-
-    if state.reading.health is None or not state.reading.nodes:
+async def add_policy_findings(service: Service, state: ClusterState, *, for_list: bool = False) -> ClusterState:
+    """Add whether the lifecycle and snapshot policies work. A slow repository cannot delay this."""
+    if state.policies.facts or (for_list and not state.is_idle):
         return state
-    key = "policies", state.cluster.id, hash(frozenset(node.ephemeral_id for node in state.reading.nodes))
-    findings = await service.monitor.fetch_cached(key, query_findings, STALE_S / 2, SNAPSHOTS_TIMEOUT_S)
-    return replace(state, policy_findings=findings or ())
+    for_task = not for_list and (state.can_approve or state.has_mixed_versions)
+    policies = await load_policy_state(service, state.cluster, state.reading, for_list=for_list, for_task=for_task)
+    return replace(state, policies=policies)
 
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

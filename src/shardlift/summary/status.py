@@ -1,7 +1,7 @@
 """The details behind a summary: one line each for health, clients and task, and the status of each node."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.messages.formatting import format_main_roles
 from shardlift.model import Health, ObservedNode, StepStatus, Task, TaskKind, TaskStatus
@@ -78,6 +78,8 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             yield Fact("clients", "an index rejects writes while it is being copied")
         elif not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
+        for fact in cluster_state.policies.facts:
+            yield replace(fact, label=fact.label.lower(), answer=fact.answer.lower())
     elif cluster_state.is_serving_without_data:
         yield from (
             Fact("health", "a node is running without its data"),

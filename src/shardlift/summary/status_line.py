@@ -65,7 +65,10 @@ def _describe_leftover(cluster_state: ClusterState) -> tuple[str, str] | None:
         return restore
     if cluster_state.unrotated_repositories:
         return "Backups need an operator:", "a repository was not rotated after the rollback"
-    return ("Needs an operator:", describe_breakages(cluster_state.breakages)) if cluster_state.breakages else None
+    if cluster_state.breakages:
+        return "Needs an operator:", describe_breakages(cluster_state.breakages)
+    failing = cluster_state.policies.failing
+    return ("Needs an operator:", f"a problem with its {failing}") if failing else None
 
 
 def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:

@@ -57,6 +57,7 @@ async def summarize_cluster(
     """
     if not cluster_state.is_idle:
         return await summarize_task_or_upgrade_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
+    cluster_state = await add_policy_findings(service, cluster_state)
     summary = (
         add_archived_settings_step(summarize_idle_cluster(cluster_state, *more), cluster_state)
         if cluster_state.problem is None
@@ -65,7 +66,7 @@ async def summarize_cluster(
     summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
     summary = add_breakage_steps(summary, cluster_state)
     summary = add_leftover_settings_step(summary, cluster_state)
-    summary = add_policy_steps(summary, await add_policy_findings(service, cluster_state))
+    summary = add_policy_steps(summary, cluster_state)
     summary = await _add_rebuild(service, summary, cluster_state, may_act=may_act)
     summary = add_restores(summary, cluster_state, may_act=may_act)
     return replace(

@@ -24,9 +24,9 @@ STRATEGIES = [Strategy.IN_PLACE, Strategy.AUTO, Strategy.DRAIN]
 
 def manage(lab: SimulationLab, name: str) -> None:
     """Give an index a policy that only waits."""
-    lab.world.surroundings.policies["idle"] = {"hot": {"actions": {"wait_for_snapshot": {}}}}
+    lab.world.surroundings.policies["idle"] = {"delete": {"min_age": "3650d", "actions": {"delete": {}}}}
     lab.world.indices[name].settings[ILM_POLICY] = "idle"
-    lab.world.surroundings.steps[name] = PolicyStep("hot", "wait_for_snapshot", "wait_for_snapshot")
+    lab.world.surroundings.steps[name] = PolicyStep("new", "complete", "complete")
 
 
 def start_policies_after(lab: SimulationLab, delay_s: float) -> None:

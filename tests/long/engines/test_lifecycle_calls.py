@@ -2,8 +2,10 @@
 
 import asyncio
 import base64
+import json
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ from shardlift.model.cluster_objects import ClusterObjects, PolicyStep
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.planning.reindex.policies import find_policy_obstacle, warn_about_repeated_phases
 from tests.support.api.running_server import poll_until
+from tests.support.cli_process import run_cli_command
 from tests.support.engine import full_distribution, secured
 from tests.support.engine.managed_cluster import extract_remedy_request
 
@@ -104,8 +107,8 @@ def test_step_that_the_account_may_not_read_is_an_error(
     assert caught.value.status == 403
 
 
-def test_role_for_upgrades_explains_open_and_closed_indices(cluster: secured.SecuredCluster) -> None:
-    login = create_account(cluster, "upgrader", build_role(EngineKind.ELASTICSEARCH, upgrades=True))
+def test_read_only_role_explains_open_and_closed_indices(cluster: secured.SecuredCluster) -> None:
+    login = create_account(cluster, "reader", build_role(EngineKind.ELASTICSEARCH))
     for name in ("open", "closed"):
         cluster.request("PUT", f"/{name}", {"settings": {"lifecycle.name": "tiers"}}).raise_for_status()
     cluster.request("POST", "/closed/_close").raise_for_status()
@@ -127,3 +130,44 @@ def test_advice_starts_ilm_and_removes_a_policy(cluster: secured.SecuredCluster)
     obstacle = find_policy_obstacle("audit", replace(objects, indices={"audit": shrinking}), 0, rolls_over=False)
     cluster.request(*extract_remedy_request(obstacle.remedy)).raise_for_status()
     assert not explain(cluster, "audit")["managed"]
+
+
+def test_account_that_may_explain_nothing_gets_unknown(cluster: secured.SecuredCluster, narrow_account) -> None:
+    role = {"cluster": ["monitor"], "indices": [{"names": ["*"], "privileges": ["monitor"]}]}
+    status = call_engine(cluster, fetch_status, create_account(cluster, "monitor", role))
+    assert (status.errors, status.unknown.is_denied) == (None, True)
+
+
+def test_requests_of_status_and_check_let_ilm_work_again(cluster: secured.SecuredCluster, fast_home: Path) -> None:
+    """ILM is stopped, one index has failed to roll over, and the policy of another does not exist."""
+    rollover = {"hot": {"actions": {"rollover": {"max_age": "9d"}}}}
+    for path, body in {
+        "/_cluster/settings": {"transient": {"indices.lifecycle.poll_interval": "1s"}},
+        "/_ilm/policy/roll": {"policy": {"phases": rollover}},
+        "/app-000001": {"settings": {"lifecycle.name": "roll", "lifecycle.rollover_alias": "app"}},
+        "/dangling": {"settings": {"lifecycle.name": "nosuch"}},
+    }.items():
+        cluster.request("PUT", path, body).raise_for_status()
+    poll_until(lambda: explain(cluster, "app-000001"), lambda found: found.get("step") == "ERROR")
+    cluster.request("POST", "/_ilm/stop").raise_for_status()
+    (password := fast_home / "password").write_text(secured.UPGRADE_ACCOUNT[1])
+    login = ("--user", secured.UPGRADE_ACCOUNT[0], "--password-file", str(password), "--ca", str(cluster.ca.file))
+    run_cli_command(fast_home, "cluster", "adopt", "books", cluster.nodes[0].url, *login)
+
+    def list_status_requests() -> list[str]:
+        steps = json.loads(run_cli_command(fast_home, "status", "books", "--json"))["summary"]["steps"]
+        return [line for step in steps for line in step["commands"]]
+
+    requests = list_status_requests()
+    assert requests == ["POST _ilm/start", "POST app-000001/_ilm/retry", "POST dangling/_ilm/remove"]
+    by_url = ("check", cluster.nodes[0].url, *login, "--to", "7.17.29", "--downtime", "--json")
+    findings = json.loads(run_cli_command(fast_home, *by_url, code=3))["findings"]  # the single node has no replicas
+    assert [
+        line for found in findings if found["rule"] == "no_failed_policies" for line in found["commands"]
+    ] == requests
+
+    cluster.request("PUT", "/app-000001/_alias/app", {"is_write_index": True}).raise_for_status()
+    for line in requests:
+        cluster.request(*extract_remedy_request(line)).raise_for_status()
+    assert explain(cluster, "app-000001")["step"] == "check-rollover-ready"
+    assert list_status_requests() == []

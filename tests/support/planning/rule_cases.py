@@ -30,7 +30,7 @@ from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
-from shardlift.model.lifecycle import PolicyError, PolicyStatus
+from shardlift.model.lifecycle import PolicyError, PolicyStatus, ScheduleStatus, SnapshotPolicy
 from shardlift.model.observation import Disk
 from shardlift.model.readiness import DataMount
 from shardlift.model.repository_storage import Place, RepositoryStorage, Volatility
@@ -219,6 +219,9 @@ WARNS: dict[str, RuleInput] = {
     ),
     "no_pinned_indices": make_rule_input(delayed_indices={"books": ILM_PIN}),
     "no_failed_policies": make_rule_input(policies=PolicyStatus(errors=(PolicyError("books", "rollover"),))),
+    "no_failed_snapshot_policies": make_rule_input(
+        policies=PolicyStatus(schedules=ScheduleStatus((SnapshotPolicy("nightly", failure="the disk is full"),)))
+    ),
     "policies_keep_running": make_rule_input(policies=PolicyStatus(uses_ism=True)),
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "no_deprecated_requests": make_rule_input(

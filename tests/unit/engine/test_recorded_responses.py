@@ -38,7 +38,24 @@ ISM_CLASSES = {
     ),
     "ism.build_assignment_call": "RestAddPolicyAction, RestChangePolicyAction, RestRemovePolicyAction",
     "ism.parse_failure_reasons": "ISMStatusResponse",
+    **dict.fromkeys(
+        (
+            *("ism_status.PLUGIN_SETTINGS", "ism_status.parse_plugin_settings", "ism_status._parse_error"),
+            *("snapshot_policies.SM_RUNS", "snapshot_policies.parse_sm_runs", "snapshot_policies._parse_sm_run"),
+        ),
+        "ManagedIndexSettings, ExplainResponse, ExplainSMPolicyResponse; test_policy_status.py parses real ones",
+    ),
 }
+# The test archives lack ILM and SLM.
+ILM_CLASSES = dict.fromkeys(
+    (
+        *("lifecycle.POLICY_STATE", "lifecycle.parse_policy_state", "lifecycle._parse_index_policies"),
+        *("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors", "lifecycle._parse_failures"),
+        *("lifecycle.POLL_INTERVAL", "lifecycle.parse_poll_interval", "snapshot_policies.parse_slm_policies"),
+    ),
+    "LifecycleExecutionState, ExplainLifecycleResponse, SnapshotLifecycleMetadata; test_policy_status.py parses real "
+    "ones, and long/engines/test_lifecycle_calls.py runs ILM's",
+)
 # Calls and parsers for features that only one engine has.
 ENGINE_SPECIFIC = {
     ES: {
@@ -52,7 +69,7 @@ ENGINE_SPECIFIC = {
         *("restores.build_explain_policies_call", "restores.parse_explained_steps"),
         *("index_roles.ROLES", "index_roles.parse_index_roles", "cluster_objects.build_move_to_step_call"),
         *("index_roles.API_KEYS", "index_roles.parse_api_keys", "index_roles._parse_grants"),
-        *("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors"),
+        *ILM_CLASSES,
         "snapshot_policies.SLM_POLICIES",
         *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
         "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
@@ -86,10 +103,7 @@ ENGINE_SPECIFIC = {
 CLASSES = {
     "calls.build_legacy_voting_exclusion_call": "RestAddVotingConfigExclusionAction, from 7.0 to 7.7",
     "cluster_objects.build_move_to_step_call": "RestMoveToStepAction; long/engines/test_lifecycle_calls.py runs it",
-    **dict.fromkeys(
-        ("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors"),
-        "ExplainLifecycleResponse; long/engines/test_busy_log_cluster.py runs it",
-    ),
+    **ILM_CLASSES,
     "calls.build_modify_data_stream_call": "DataStreamAction",
     "restores.build_delete_data_stream_call": "RestDeleteDataStreamAction",
     "restores.build_explain_policies_call": "RestExplainLifecycleAction; test_restore_placement.py in long/ runs it",
@@ -116,7 +130,16 @@ FIELDS = {
     **dict.fromkeys(("snapshot_config", "creation"), "SMPolicy, in GetSMPoliciesResponse"),
     "lifecycle_date_millis": "IndexLifecycleExplainResponse",
     "operation_mode": "IndexLifecycleMetadata",
-    **dict.fromkeys(("lifecycle_operation", "ilm_operation_mode"), "LifecycleOperationMetadata"),
+    **dict.fromkeys(("lifecycle_operation", "ilm_operation_mode", "slm_operation_mode"), "LifecycleOperationMetadata"),
+    "index.lifecycle.prefer_ilm": "IndexSettings",
+    **dict.fromkeys(
+        (
+            *("step_info", "previous_step_info", "step_time", "step_time_millis", "is_auto_retryable_error"),
+            *("failed_step_retry_count", "last_success", "last_failure", "last_retry_time", "latest_execution", "info"),
+        ),
+        "LifecycleExecutionState, SnapshotLifecyclePolicyMetadata, ActionMetaData, SMMetadata; test_policy_status.py "
+        "reads real ones",
+    ),
     "rolesearch_enabled": "LDAPAuthorizationBackend; long/engines/test_logins.py reads a real one",
     **dict.fromkeys(
         ("policy_id", "policy_seq_no", "policy_primary_term", "policy_completed", "transition_to"),

@@ -195,8 +195,7 @@ async def _observe_and_plan(
 
 
 def _get_policy_baseline(observation: Observation) -> PolicyStatus | None:
-    baseline = replace(observation.policies, timeouts=(), ism_actions=None, hidden=())
-    return baseline if find_managed_indices(observation) else None
+    return observation.policies.condense() if find_managed_indices(observation) else None
 
 
 async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:

@@ -7,7 +7,6 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
-from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.planning.lifecycle_work import anticipate_lifecycle_work, find_managed_indices
@@ -54,13 +53,11 @@ async def observe_cluster_for_check(
 
 
 async def add_policy_status(engine: Engine, observation: Observation) -> Observation:
-    if not (managed := find_managed_indices(observation)):
+    """ISM and SM share one index, without which there is nothing to read. SLM does not need a managed index."""
+    kind, managed = observation.nodes[0].engine, find_managed_indices(observation)
+    if kind is EngineKind.OPENSEARCH and not managed:
         return observation
-    try:
-        status = await engine.fetch_policy_status(observation.nodes[0].engine, managed)
-    except EngineError:
-        status = PolicyStatus(errors=None)
-    return replace(observation, policies=status)
+    return replace(observation, policies=await engine.fetch_policy_status(kind, managed))
 
 
 async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:

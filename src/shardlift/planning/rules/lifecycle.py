@@ -1,14 +1,15 @@
-"""Rules about lifecycle policies: ILM on Elasticsearch, and Index State Management (ISM) on OpenSearch."""
+"""Rules about lifecycle and snapshot policies: ILM and SLM on Elasticsearch, and ISM and SM on OpenSearch."""
 
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import Finding
-from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_on_hidden_status
+from shardlift.planning.advice.policies import ISM_IS_IDLE
 from shardlift.planning.lifecycle_work import find_pinned_indices
 from shardlift.planning.policy_findings import (
     find_stuck_pins,
     iter_failed_policy_findings,
+    iter_schedule_findings,
     iter_stuck_pin_findings,
     iter_timeout_findings,
 )
@@ -40,20 +41,22 @@ def no_pinned_indices(rule_input: RuleInput) -> Iterator[Finding]:
 
 @rule(RuleStage.PLAN)
 def no_failed_policies(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if the lifecycle policy of an index has failed, because it no longer rolls over or deletes that index.
+    """Warns if ILM or ISM is stopped, or if the policy of an index has failed, keeps failing or does not exist.
 
-    The task does not depend on it, but the disks can fill meanwhile. On OpenSearch and Elasticsearch 6.8, the account
-    needs the upgrade role.
+    The task does not depend on it, but the disks can fill while no index rolls over or is deleted. A step that the
+    engine retries counts as failing until a retry works, which can take two of ILM's polls to show.
+    """
+    yield from iter_failed_policy_findings(rule_input.observation)
+
+
+@rule(RuleStage.PLAN)
+def no_failed_snapshot_policies(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if SLM is stopped, an SM policy is disabled, or the last run of a snapshot policy has failed.
+
+    The task does not depend on it, but the cluster's own backups are out of date.
     """
     observation = rule_input.observation
-    yield from iter_failed_policy_findings(observation)
-    if hidden := observation.policies.hidden:
-        yield informs(
-            format_names(hidden),
-            reason=f"cannot check the lifecycle policy of {pluralize(len(hidden), 'index', 'indices')}",
-            evidence="the engine omits each index whose policy status the account may not read",
-            remedy=advise_on_hidden_status(observation.oldest_node.engine),
-        )
+    yield from iter_schedule_findings(observation.policies.schedules, observation.nodes[0].engine)
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING, kinds=UPGRADES)

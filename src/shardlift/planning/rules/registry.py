@@ -106,6 +106,7 @@ RULES = (
     cluster_state.no_running_work,
     lifecycle.no_pinned_indices,
     lifecycle.no_failed_policies,
+    lifecycle.no_failed_snapshot_policies,
     lifecycle.policies_keep_running,
     fresh_snapshot.snapshot_possible,
     backups.snapshots_stay_readable,

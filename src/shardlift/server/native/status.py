@@ -158,6 +158,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
             service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
         )
     else:
+        state = await state_loader.add_policy_findings(service, state)
         records, summary = (
             [],
             await summaries.summarize_cluster(service, state, may_act=may_act, may_rebuild=may_rebuild),
