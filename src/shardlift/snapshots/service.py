@@ -40,6 +40,7 @@ from shardlift.model import (
 )
 from shardlift.model.backups import REPOSITORY, Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
+from shardlift.model.cluster_origin import ClusterOrigin
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.snapshot_request import SnapshotRequest
 from shardlift.model.upgrade_periods import list_current_versions
@@ -141,6 +142,12 @@ class SnapshotService:
                 described = await self._lister.describe_snapshot(cluster, engine, found)
                 return replace(described, needs_watch=self._watches.is_data_disk_at_risk(cluster.id, found.name))
             return await self._describe_with_indices(cluster, engine, found)
+
+    @needs_permission(Permission.SEE)
+    async def load_origin(self, cluster: Cluster, snapshot_uuid: str) -> ClusterOrigin | None:
+        """Return what was saved with a snapshot about its cluster, or None. Raises EncryptionError."""
+        saved = await self._objects.load(cluster.project_id, snapshot_uuid)
+        return saved.origin if saved else None
 
     @needs_permission(Permission.READ)
     async def locate_own_snapshot(self, cluster: Cluster, engine: Engine, ref: str) -> ObservedSnapshot:

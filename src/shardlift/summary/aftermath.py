@@ -10,6 +10,7 @@ from shardlift.model import Finding, SubStep, Task, TaskStatus, UpgradePathStatu
 from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
 from shardlift.model.finding import FindingTopic, Timing
 from shardlift.model.release_order import get_engine_of_version
+from shardlift.planning.advice.way_back import RestoreSource, list_way_back_steps
 from shardlift.planning.paths.version_advice import is_advice_for_version
 from shardlift.planning.restore_points import RestorePoint, list_source_versions
 from shardlift.planning.rules.read_only_indices import list_read_only_indices
@@ -38,7 +39,7 @@ _AFTER_LAST_NODE = "The final summary has the request for this, which works only
 def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeUpgrade | None) -> Summary:
     if upgrade is None:
         return summary
-    ways_back = tuple(_describe_way_back(point, cluster_state) for point in upgrade.restore_points)
+    ways_back = tuple(_describe_way_back(point, cluster_state, upgrade) for point in upgrade.restore_points)
     last_resort = None
     if ways_back and upgrade.tasks and cluster_state.phase is Phase.DONE:
         latest = next((way for way in reversed(ways_back) if way.snapshots), ways_back[-1])
@@ -69,7 +70,7 @@ def _cover_all_hops(fact: Fact, cluster_state: ClusterState, upgrade: WholeUpgra
 # The ways back
 
 
-def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayBack:
+def _describe_way_back(point: RestorePoint, cluster_state: ClusterState, upgrade: WholeUpgrade) -> WayBack:
     engine = get_engine_of_version(point.version)
     reference = f"{engine}:{point.version}"
     is_same_engine = engine is cluster_state.cluster.engine
@@ -96,7 +97,11 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
         "" if point.is_verified else "Shardlift could not check that it still exists, or that it has all indices.",
         "No task recorded the start of this upgrade, so verify that it is older." if point.is_estimated else "",
     )
-    return WayBack(reference, point.snapshots, join_text(sentences))
+    source = upgrade.sources.get(point.snapshots) or RestoreSource(point.snapshots[0])
+    instructions = list_way_back_steps(cluster_state.cluster, reference, source)
+    steps = tuple(Step(step.title, step.text, step.command) for step in instructions)
+    show = command("shardlift task show {} --verbose", upgrade.task_id) if upgrade.task_id else ""
+    return WayBack(reference, point.snapshots, join_text(sentences), steps=steps, steps_command=show)
 
 
 def _describe_gap(point: RestorePoint) -> str:

@@ -93,12 +93,16 @@ class WayBack:
     """The snapshots that a cluster of `version`, such as `opensearch:2.19.4`, can restore. There may be none.
 
     `commands`: the commands that appear in `text`.
+    `steps`: how to restore them, starting at an empty cluster.
+    `steps_command`: the command that shows these steps, or empty if the upgrade has no task.
     """
 
     version: str
     snapshots: tuple[str, ...]
     text: str
     commands: tuple[str, ...] = ()
+    steps: tuple[Step, ...] = ()
+    steps_command: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
+from shardlift.model.cluster_origin import SecurityKind
 from shardlift.planning.recovery_method import RecoveryMethod
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.summary.data import Fact
@@ -20,17 +21,25 @@ if TYPE_CHECKING:  # imports all rules, which a status does not need
 _ROLLBACK_LABEL = "Rollback"
 _LATER_LABEL = "After that"
 _RESTORE_CAVEAT = "into a new cluster; later writes are lost"
+_TO_SAVE = {
+    SecurityKind.ELASTIC: Fact(
+        "Save first", "The nodes' configuration", "No snapshot has their certificates, keystore or file-based users"
+    ),
+    SecurityKind.PLUGIN: Fact(
+        "Save first",
+        "The nodes' configuration and the admin certificate",
+        "No snapshot has them, and only an admin certificate can restore users and settings",
+    ),
+}
 
 
 def describe_recovery_options(cluster: Cluster, hops: Sequence[CheckReport], now: datetime) -> tuple[Fact, ...]:
     """Return the recovery option for each stage of an upgrade."""
     first = _describe_rollback_option(cluster, hops)
     snapshots, repository = hops[0].snapshots, (hops[0].with_downtime or hops[0]).repository
-    if first is None:
-        return (describe_restore_option(snapshots, now, repository=repository),)
-    return first, describe_restore_option(
-        snapshots, now, repository=repository, label="Otherwise" if first.warns else _LATER_LABEL
-    )
+    label = _ROLLBACK_LABEL if first is None else "Otherwise" if first.warns else _LATER_LABEL
+    restore = describe_restore_option(snapshots, now, repository=repository, label=label)
+    return tuple(filter(None, (first, restore, _TO_SAVE.get(hops[0].security))))
 
 
 def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:

@@ -1,7 +1,7 @@
 """Loading of what a whole upgrade has done, over all of its hops and attempts."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from shardlift.engine.snapshot_search import SnapshotSearch
@@ -10,6 +10,7 @@ from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.job import Job
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.snapshot_request import RequestState, SnapshotRequest
+from shardlift.planning.advice.way_back import RestoreSource
 from shardlift.planning.restore_points import RestorePoint, SnapshotInventory, UpgradeHistory, find_ways_back
 from shardlift.polling.monitor import FRESH_S, STALE_S
 from shardlift.service.service import Service
@@ -17,6 +18,7 @@ from shardlift.store.snapshot_requests import SnapshotRequests
 from shardlift.store.upgrade_history import list_upgrades
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.phase import Phase
+from shardlift.summary.restore_sources import load_restore_source
 from shardlift.summary.state_loader import SNAPSHOTS_TIMEOUT_S, fetch_cluster_details, find_target_image
 
 _PHASES = {Phase.APPROVAL, Phase.DONE, Phase.STOPPED, Phase.FAILED}
@@ -27,12 +29,16 @@ class WholeUpgrade:
     """The tasks that have changed nodes, the rebuilds, and the ways back. Each list starts with the oldest.
 
     `own_snapshots`: the snapshots that its tasks and rebuilds have taken, unless they are known to be gone.
+    `sources`: what each restore point restores, by its `snapshots`.
+    `task_id`: the task whose summary has all of this, if there is one.
     """
 
     tasks: Sequence[Task]
     rebuilds: Sequence[RebuildResult]
     restore_points: Sequence[RestorePoint]
     own_snapshots: Sequence[SnapshotRequest] = ()
+    sources: Mapping[tuple[str, ...], RestoreSource] = field(default_factory=dict)
+    task_id: str | None = None
 
     @property
     def completing_tasks(self) -> list[Task]:
@@ -77,7 +83,13 @@ async def _load_upgrade(
         return None
     inventory = await _fetch_inventory(service, state, history)
     own = _select_existing(history.requests, inventory)
-    return WholeUpgrade(history.tasks, history.rebuilds, find_ways_back(history, inventory).points, own)
+    points = find_ways_back(history, inventory).points
+    sources = {
+        point.snapshots: await load_restore_source(service, state, point, history.requests, inventory)
+        for point in points
+        if point.snapshots
+    }
+    return WholeUpgrade(history.tasks, history.rebuilds, points, own, sources, task_id)
 
 
 async def load_rebuild_snapshots(service: Service, state: ClusterState, jobs: Sequence[Job]) -> list[SnapshotRequest]:

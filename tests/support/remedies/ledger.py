@@ -241,6 +241,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "long/engines/test_restore_placement.py::test_backing_indices_keep_the_filters_that_a_node_meets"
     ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
+    "way_back._build_file_user_step": UnverifiedRemedy(1, "its test needs the restore to revert temporary settings"),
+    "way_back._build_registration_step": UnverifiedRemedy(1, "its test needs the restore to revert temporary settings"),
     "overwrite.wait_for_security_index": UnverifiedRemedy(1, "Shardlift normally sends this request itself"),
     "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
     "interruption.format_open_request": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),

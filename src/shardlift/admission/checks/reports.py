@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 
 from shardlift.model import Finding, Forecast, Plan, PlannedHop, Rebuild, Severity, Strategy, TaskKind
+from shardlift.model.cluster_origin import SecurityKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.paths.versions import find_breaking_changes_url
 from shardlift.planning.recovery_method import RecoveryMethod, choose_recovery_method
@@ -39,6 +40,7 @@ class CheckReport:
     `downtime`: whether all nodes would stop at the same time.
     `recovery_method`: the preferred recovery method for the upgrade.
     `repository`: where the upgrade takes its snapshots, or empty if it takes none.
+    `security`: what authenticates the cluster's users, as far as its indices show.
     `with_downtime`: the report for a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
@@ -57,6 +59,7 @@ class CheckReport:
     recovery_method: RecoveryMethod = RecoveryMethod.SNAPSHOT
     with_downtime: CheckReport | None = None
     repository: str = ""
+    security: SecurityKind = SecurityKind.NONE
 
     @classmethod
     def from_findings(
@@ -80,6 +83,7 @@ class CheckReport:
             downtime=rule_input.downtime,
             recovery_method=choose_recovery_method(rule_input, findings, forecast),
             repository=snapshot.repository if (snapshot := plan_snapshot(rule_input)) else "",
+            security=SecurityKind.from_indices(index.name for index in observation.indices),
         )
         return replace(report, read_first=None) if report.is_impossible else report
 

@@ -533,12 +533,6 @@ class WaitDocument(TypedDict):
     actions: list[str]
     commands: list[str]
 
-class WayBackDocument(TypedDict):
-    version: str
-    snapshots: list[str]
-    text: str
-    commands: list[str]
-
 class BegunDocument(TypedDict):
     snapshot: str
     cluster_id: str
@@ -853,6 +847,59 @@ class RestorePage(TypedDict):
     restores: list[RestoreDocument]
     indices: list[str]
 
+class WayBackDocument(TypedDict):
+    version: str
+    snapshots: list[str]
+    text: str
+    commands: list[str]
+    steps: list[NextStepDocument]
+    steps_command: str
+
+class ActivityList(TypedDict):
+    activities: list[ActivityDocument]
+    stages: list[str]
+    stage_results: list[StageDocument]
+    findings: list[FindingDocument]
+
+class AllStatus(TypedDict):
+    sentence: str
+    total: int
+    clusters: list[ClusterLine]
+    others: str
+
+class DiagnosisDocument(TypedDict):
+    ok: bool
+    nodes: list[NodeDiagnosisDocument]
+    notes: list[str]
+    steps: list[RecoveryStepDocument]
+
+HopReportDocument = TypedDict(
+    "HopReportDocument",
+    {
+        "from": str,
+        "to": str,
+        "image_id": str,
+        "strategy": str,
+        "nodes": int | None,
+        "bytes_to_copy": int | None,
+        "download_bytes": int,
+        "rebuild_first": list[str],
+        "not_in_snapshot": list[str] | None,
+        "cannot_rebuild": list[str],
+        "new_names": list[str],
+        "rollovers": list[str],
+        "findings": list[FindingDocument],
+        "commands": list[str],
+        "finding_timings": list[Literal["before", "afterward", "information"]],
+        "plan": PlanDocument | None,
+        "forecast": ForecastDocument | None,
+        "read_first": str | None,
+        "rules_held": list[str],
+        "elected_master": str | None,
+        "downtime": bool,
+    },
+)
+
 class SummaryDocument(TypedDict):
     state: str
     sentence: str
@@ -960,6 +1007,12 @@ class UpgradePathDocument(TypedDict):
     summary: SummaryDocument | None
     live: LiveDocument | None
 
+class UpgradePathReportDocument(TypedDict):
+    cluster_id: str
+    ok: bool
+    hops: list[HopReportDocument]
+    summary: SummaryDocument | None
+
 class AbortedPathDocument(TypedDict):
     canceled: list[str]
     route_id: str
@@ -981,18 +1034,6 @@ class AbortedPathDocument(TypedDict):
     summary: SummaryDocument | None
     live: LiveDocument | None
 
-class ActivityList(TypedDict):
-    activities: list[ActivityDocument]
-    stages: list[str]
-    stage_results: list[StageDocument]
-    findings: list[FindingDocument]
-
-class AllStatus(TypedDict):
-    sentence: str
-    total: int
-    clusters: list[ClusterLine]
-    others: str
-
 class CheckAnswer(TypedDict):
     cluster_id: str
     image_id: str
@@ -1009,6 +1050,14 @@ class CheckAnswer(TypedDict):
     elected_master: str | None
     downtime: bool
     summary: SummaryDocument | None
+
+class CheckedClusterDocument(TypedDict):
+    cluster_id: str
+    name: str
+    state: str
+    text: str
+    ok: bool
+    hops: list[HopReportDocument]
 
 class ClusterDocument(TypedDict):
     cluster_id: str
@@ -1144,38 +1193,42 @@ class ControlledTask(TypedDict):
     ref: str | None
     target: Literal["task"]
 
-class DiagnosisDocument(TypedDict):
+class ExistingAnswer(TypedDict):
+    cluster_id: str
+    image_id: str
+    strategy: str
     ok: bool
-    nodes: list[NodeDiagnosisDocument]
-    notes: list[str]
-    steps: list[RecoveryStepDocument]
+    findings: list[FindingDocument]
+    plan: PlanDocument | None
+    forecast: ForecastDocument | None
+    downtime_forecast: ForecastDocument | None
+    file_changes: list[FileChangeDocument]
+    snapshots: LastSnapshotsDocument | None
+    read_first: str | None
+    rules_held: list[str]
+    elected_master: str | None
+    downtime: bool
+    summary: SummaryDocument | None
+    cluster: str
+    running: list[str]
+    target: str
+    nodes: int
+    upgraded: int
+    restarting: str | None
+    refused: list[str]
+    indices: int
+    shards: int
+    duration_low_s: float | None
+    duration_high_s: float | None
+    adopt_with: str | None
+    is_local: bool
+    route: UpgradePathReportDocument | None
 
-HopReportDocument = TypedDict(
-    "HopReportDocument",
-    {
-        "from": str,
-        "to": str,
-        "image_id": str,
-        "strategy": str,
-        "nodes": int | None,
-        "bytes_to_copy": int | None,
-        "download_bytes": int,
-        "rebuild_first": list[str],
-        "not_in_snapshot": list[str] | None,
-        "cannot_rebuild": list[str],
-        "new_names": list[str],
-        "rollovers": list[str],
-        "findings": list[FindingDocument],
-        "commands": list[str],
-        "finding_timings": list[Literal["before", "afterward", "information"]],
-        "plan": PlanDocument | None,
-        "forecast": ForecastDocument | None,
-        "read_first": str | None,
-        "rules_held": list[str],
-        "elected_master": str | None,
-        "downtime": bool,
-    },
-)
+class GroupCheckDocument(TypedDict):
+    snapshot_warnings: list[str]
+    ok: bool
+    summary: SummaryDocument
+    clusters: list[CheckedClusterDocument]
 
 class ListedTask(TypedDict):
     task_id: str
@@ -1342,12 +1395,6 @@ class TaskPage(TypedDict):
     total: int
     tasks: list[ListedTask]
 
-class UpgradePathReportDocument(TypedDict):
-    cluster_id: str
-    ok: bool
-    hops: list[HopReportDocument]
-    summary: SummaryDocument | None
-
 class AdoptedAnswer(TypedDict):
     cluster: ClusterDocument
     places: dict[str, PlaceDocument]
@@ -1357,52 +1404,7 @@ class AdoptedAnswer(TypedDict):
     diagnose_command: str | None
     credentials_only: bool
 
-class CheckedClusterDocument(TypedDict):
-    cluster_id: str
-    name: str
-    state: str
-    text: str
-    ok: bool
-    hops: list[HopReportDocument]
-
 type Controlled = ControlledTask | ControlledPath | ControlledRebuild
-
-class ExistingAnswer(TypedDict):
-    cluster_id: str
-    image_id: str
-    strategy: str
-    ok: bool
-    findings: list[FindingDocument]
-    plan: PlanDocument | None
-    forecast: ForecastDocument | None
-    downtime_forecast: ForecastDocument | None
-    file_changes: list[FileChangeDocument]
-    snapshots: LastSnapshotsDocument | None
-    read_first: str | None
-    rules_held: list[str]
-    elected_master: str | None
-    downtime: bool
-    summary: SummaryDocument | None
-    cluster: str
-    running: list[str]
-    target: str
-    nodes: int
-    upgraded: int
-    restarting: str | None
-    refused: list[str]
-    indices: int
-    shards: int
-    duration_low_s: float | None
-    duration_high_s: float | None
-    adopt_with: str | None
-    is_local: bool
-    route: UpgradePathReportDocument | None
-
-class GroupCheckDocument(TypedDict):
-    snapshot_warnings: list[str]
-    ok: bool
-    summary: SummaryDocument
-    clusters: list[CheckedClusterDocument]
 
 class GroupDocument(TypedDict):
     group_id: str

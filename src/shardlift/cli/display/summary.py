@@ -29,6 +29,7 @@ def add_next_steps(
     task: api.TaskDocument | api.Status | None,
     *,
     excluded: str = "",
+    verbose: bool = False,
 ) -> OutputBuffer:
     """Add the operator's next steps, with each command on its own line.
 
@@ -47,7 +48,7 @@ def add_next_steps(
     for action in summary["actions"]:
         if (action["main"] or action["kind"] in {"reject", "stop_rebuild"}) and action["command"]:
             output.text(f"{action['label']}:").command(shorten_task_reference(action["command"], task))
-    return add_aftermath(add_rollback_options(output, summary, task), summary)
+    return add_aftermath(add_rollback_options(output, summary, task), summary, task, verbose=verbose)
 
 
 def add_steps(
@@ -63,8 +64,14 @@ def add_steps(
             output.command(shorten_task_reference(line, task), indent=len(lead) + 2)
 
 
-def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputBuffer:
-    """Add the summary of a whole upgrade: its changes, what is left, and the ways back."""
+def add_aftermath(
+    output: OutputBuffer,
+    summary: api.SummaryDocument,
+    task: api.TaskDocument | api.Status | None = None,
+    *,
+    verbose: bool = False,
+) -> OutputBuffer:
+    """Add the summary of a whole upgrade: its changes, what is left, and the ways back, if `verbose` with commands."""
     for changes in summary["changes"]:
         output.add_blank_line().text(f"{changes['title']}:", style="bold")
         for line in changes["lines"]:
@@ -76,6 +83,12 @@ def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputB
         for step in steps:
             output.text(f"{step['title']}.", lead="- ")
             add_remedy(output, step["text"], step["commands"], indent=2)
+    return _add_ways_back(output, summary, task, verbose=verbose)
+
+
+def _add_ways_back(
+    output: OutputBuffer, summary: api.SummaryDocument, task: api.TaskDocument | api.Status | None, *, verbose: bool
+) -> OutputBuffer:
     ways_back = summary["ways_back"]
     if (latest := summary["last_resort"]) and not ways_back[1:]:
         add_remedy(output.add_blank_line(), f"{latest['title']}: {latest['text']}", latest["commands"], indent=0)
@@ -83,6 +96,12 @@ def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputB
         output.add_blank_line().text("Ways back, newest first:" if ways_back[1:] else "The way back:", style="bold")
         for way_back in reversed(ways_back):
             output.text(Remedy(way_back["text"], way_back["commands"]), lead="- ")
+    for way_back in (way_back for way_back in reversed(ways_back) if way_back["steps"]):
+        if way_back["steps_command"] and not verbose:
+            output.text("Show the commands:").command(shorten_task_reference(way_back["steps_command"], task))
+            break
+        output.add_blank_line().text(f"The way back to {format_release(way_back['version'])}:", style="bold")
+        add_steps(output, way_back["steps"])
     return output
 
 

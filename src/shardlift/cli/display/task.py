@@ -102,7 +102,7 @@ def print_task(task: api.TaskDocument, status: api.Status | None, *, verbose: bo
     output.add_fields(facts | extra_fields, indent=2).add_blank_line()
     lines = {node["name"]: node for node in status["nodes"]} if status else {}
     _add_nodes(output, {**task, "interrupted": (status or task)["interrupted"]}, lines, verbose=verbose)
-    add_next_steps(output.add_blank_line(), status["summary"] if status else None, status).print()
+    add_next_steps(output.add_blank_line(), status["summary"] if status else None, status, verbose=verbose).print()
 
 
 def describe_task_policy(policy: api.PolicyDocument) -> str:

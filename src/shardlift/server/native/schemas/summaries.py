@@ -53,6 +53,8 @@ class WayBackDocument(Document):
     snapshots: list[Text] = Field(description="Their names, newest first; empty if there is none")
     text: Text = Field(description="How to use them, and what they lack")
     commands: list[Text] = Field(description="The commands that are part of `text`")
+    steps: list[NextStepDocument] = Field(default=[], description="How to restore them, starting at an empty cluster")
+    steps_command: Text = Field(default="", description="The command that shows these steps; may be empty")
 
 
 class ChangesDocument(Document):
