@@ -2,7 +2,7 @@
 
 from typing import Final
 
-API_REVISION: Final = 6  # raise it when a request or a response changes
+API_REVISION: Final = 7  # raise it when a request or a response changes
 REVISION_HEADER: Final = "X-Shardlift-API-Revision"
 
 

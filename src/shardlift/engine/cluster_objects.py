@@ -108,8 +108,12 @@ class RestObjects:
     async def read_metadata(self) -> ClusterObjects:
         return await self._fetch(STATE, parse_cluster_objects)
 
-    async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
-        await self._apply_change(build_create_object_call(kind, name, body))
+    async def create(self, kind: ObjectKind, name: str, body: Body, *, overwrite: bool = False) -> None:
+        await self._apply_change(build_create_object_call(kind, name, body, overwrite=overwrite))
+
+    async def repeat_policy_step(self, index: str, step: PolicyStep) -> None:
+        call = build_move_to_step_call(index, step, step.phase, step.action, step.name)
+        await self._apply_change(replace(call, accepted_statuses=_NON_RETRYABLE_STATUSES))
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
         await self._apply_change(
@@ -128,8 +132,8 @@ def build_aliases_call(*, hidden: bool) -> Call:
     return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
-def build_create_object_call(kind: ObjectKind, name: str, body: Body) -> Call:
-    params = {"create": "true"} if kind in _TEMPLATES else {}
+def build_create_object_call(kind: ObjectKind, name: str, body: Body, *, overwrite: bool = False) -> Call:
+    params = {"create": "true"} if kind in _TEMPLATES and not overwrite else {}
     path = f"/{kind.path.format(quote(name, safe=''))}"
     method = "POST" if kind is ObjectKind.SM_POLICY else "PUT"
     return Call(method, path, params, body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S)
@@ -220,18 +224,18 @@ def build_policy_step_call(index: str) -> Call:
 def parse_policy_step(index: Json) -> PolicyStep | None:
     """Parse the ILM state in an index's metadata. All its values are strings."""
     state = index.get("ilm", {})
-    if "step" not in state:
+    if not state.keys() >= {"phase", "action", "step"}:
         return None
     start_ms = int(state["creation_date"]) if "creation_date" in state else None
     return PolicyStep(state["phase"], state["action"], state["step"], start_ms)
 
 
-def build_move_to_step_call(index: str, current: PolicyStep, phase: str, action: str) -> Call:
-    """Build the request that moves an index to the first step of an action. It fails unless the index is at `current`.
+def build_move_to_step_call(index: str, current: PolicyStep, phase: str, action: str, step: str = "") -> Call:
+    """Build the request that moves an index to a step, by default the action's first. The index must be at `current`.
 
     Before Elasticsearch 7.15, the request must name the step. The end of a phase has only one, named like its action.
     """
-    name = {"name": action} if action in {"complete", "completed"} else {}
+    name = {"name": step or action} if step or action in {"complete", "completed"} else {}
     body = {
         "current_step": {"phase": current.phase, "action": current.action, "name": current.name},
         "next_step": {"phase": phase, "action": action, **name},

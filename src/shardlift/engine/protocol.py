@@ -310,8 +310,11 @@ class ObjectsApi(Protocol):
     async def read_metadata(self) -> ClusterObjects:
         """Return only what the cluster state has, which lacks alias definitions and ISM data. This is one request."""
 
-    async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
-        """Create an object. The caller must ensure that the name is not in use."""
+    async def create(self, kind: ObjectKind, name: str, body: Body, *, overwrite: bool = False) -> None:
+        """Create an object. The name must not be in use, except with `overwrite`, which ISM and SM do not support."""
+
+    async def repeat_policy_step(self, index: str, step: PolicyStep) -> None:
+        """Make ILM run the index's current step again. This fails unless the index is at `step`."""
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
         """Apply alias actions atomically."""
@@ -642,12 +645,14 @@ class Engine(Protocol):
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         """List the indices mounted as searchable snapshots."""
 
-    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
+    async def take_snapshot(
+        self, repository: str, name: str, indices: str, *, partial: bool = False, temporary_settings: str = ""
+    ) -> None:
         """Start a snapshot without waiting for it to finish.
 
         `indices` is a comma-separated list of names and patterns. The caller must ensure that the snapshot name is not
         in use. Raises EngineError with status 404 if no index matches, except for `*`. A `partial` snapshot skips
-        unavailable shards and may contain no indices.
+        unavailable shards and may contain no indices. `temporary_settings` is stored for `SnapshotContents`.
         """
 
     async def delete_snapshot(self, repository: str, name: str) -> None:

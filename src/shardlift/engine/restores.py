@@ -61,7 +61,7 @@ _COPY_FIELDS = (
 _RECOVERY_FIELDS = ("start_time_in_millis", "source.snapshot", "index.size.recovered_in_bytes")
 _CONTENT_FIELDS = (
     "snapshot", "indices", "data_streams", "failures.index", "failures.reason", "include_global_state",
-    "feature_states",
+    "feature_states", f"metadata.{snapshots.TEMPORARY_SETTINGS_KEY}",
 )  # fmt: skip
 _NAME_FIELDS = ("indices.*.state", "indices.*.aliases", "data_stream.*.*.name", "data_stream.*.*.data_streams")
 _PLACEMENT_SETTINGS = ("*allocation*", "*replicas", "*number_of_shards", "*store*type", "*snapshot*")
@@ -313,6 +313,7 @@ def parse_snapshot_contents(body: Json) -> SnapshotContents:
         failures=tuple(failure["reason"] for failure in snapshot.get("failures", ())),
         global_state=snapshot.get("include_global_state", True),
         feature_states={state["feature_name"]: tuple(state["indices"]) for state in snapshot.get("feature_states", ())},
+        temporary_settings=str(snapshot.get("metadata", {}).get(snapshots.TEMPORARY_SETTINGS_KEY, "")),
     )
 
 
@@ -350,11 +351,11 @@ def parse_host_names(body: Json) -> dict[str, str]:
 
 
 def parse_explained_steps(body: Json) -> dict[str, PolicyStep]:
-    """Return the step of each index on which ILM has started."""
+    """Return the step of each index on which ILM has started. An index whose policy never existed has no phase."""
     return {
         name: PolicyStep(index["phase"], index["action"], index["step"], index.get("lifecycle_date_millis"))
         for name, index in body.get("indices", {}).items()
-        if "step" in index
+        if index.keys() >= {"phase", "action", "step"}
     }
 
 

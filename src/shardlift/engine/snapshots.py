@@ -76,6 +76,7 @@ _OMITS_INDEX_NAMES = Version(8, 3, 0)
 _POLICY_KEYS = ("policy", "sm_policy")  # in the metadata of the snapshots of SLM and of SM
 _SM_PLUGIN = "opensearch-index-management"
 _CLUSTER_UUID_KEY = "shardlift_cluster_uuid"
+TEMPORARY_SETTINGS_KEY = "shardlift_temporary_settings"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
 # The engines repeat this for each node, amid several hundred characters of node IDs and nested exceptions.
 _UNSHARED = re.compile(
@@ -280,7 +281,9 @@ class RestSnapshots(ABC):
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
         return await self._fetch(MOUNTS, parse_mounted_indices)
 
-    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
+    async def take_snapshot(
+        self, repository: str, name: str, indices: str, *, partial: bool = False, temporary_settings: str = ""
+    ) -> None:
         """Start a snapshot.
 
         An "already exists" response to a duplicate request is treated as success. The index patterns are checked first,
@@ -294,8 +297,9 @@ class RestSnapshots(ABC):
         ):
             raise EngineError(f"no index matches {indices}", status=HTTPStatus.NOT_FOUND.value)
         cluster_uuid = await self._transport.identity.fetch_cluster_uuid()
+        metadata = {_CLUSTER_UUID_KEY: cluster_uuid, TEMPORARY_SETTINGS_KEY: temporary_settings}
         try:
-            call = build_take_snapshot_call(repository, name, indices, cluster_uuid, closed=closed, partial=partial)
+            call = build_take_snapshot_call(repository, name, indices, metadata, closed=closed, partial=partial)
             await self._transport.request(call)
         except ChangeRefusedError as error:
             if error.status != HTTPStatus.BAD_REQUEST or "already" not in error.message:
@@ -505,19 +509,19 @@ def build_unregister_repository_call(name: str) -> Call:
 
 
 def build_take_snapshot_call(
-    repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool, partial: bool = False
+    repository: str, name: str, indices: str, metadata: Mapping[str, str | None], *, closed: bool, partial: bool = False
 ) -> Call:
     """Build the request that starts a snapshot without waiting for completion.
 
-    With `closed`, patterns also match closed indices. The cluster UUID is stored as metadata, because nothing else in a
+    With `closed`, patterns also match closed indices. The metadata has the cluster UUID, because nothing else in a
     snapshot identifies its cluster. Elasticsearch before 7.3 drops the metadata.
     """
     path = f"{_format_repository_path(repository)}/{quote(name, safe='')}"
     body: dict[str, object] = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
     if partial:
         body["partial"] = True
-    if cluster_uuid is not None:
-        body["metadata"] = {_CLUSTER_UUID_KEY: cluster_uuid}
+    if known := {key: value for key, value in metadata.items() if value}:
+        body["metadata"] = known
     return Call("PUT", path, {"wait_for_completion": "false"}, body=body, accepts_master_timeout=True)
 
 

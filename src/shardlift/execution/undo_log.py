@@ -451,10 +451,7 @@ class UndoLog:
             await self._record_lifted_exclusion(change.key, is_time_known=is_in_effect)
             if change.ours not in items:
                 return ""
-            remaining = [item for item in items if item != change.ours]
-            # If the list was set but empty before, make it empty again. Otherwise remove the key.
-            empty = "" if change.before == "" else None
-            await self._restore_and_verify(change, ",".join(remaining) or empty)
+            await self._restore_and_verify(change, compute_reverted_value(change, current))
             return ""
         return await self._undo_value(change, current)
 
@@ -524,6 +521,18 @@ class UndoLog:
 
     async def _add_change(self, kind: str, layer: str, key: str, *, before: str | None, ours: str) -> None:
         await self._journal.add_change(self._task_id, kind, layer=layer, key=key, before=before, ours=ours)
+
+
+def compute_reverted_value(change: SettingChange, current: str | None) -> str | None:
+    """Return a setting's value without one change. A value that another client has set stays."""
+    if change.kind != TOKEN:
+        return change.before if change.ours and current in _get_applied_values(change) else current
+    items = [item for item in (current or "").split(",") if item]
+    if change.ours not in items:
+        return current
+    # If the list was set but empty before, make it empty again. Otherwise remove the key.
+    empty = "" if change.before == "" else None
+    return ",".join(item for item in items if item != change.ours) or empty
 
 
 def _is_claim(change: SettingChange) -> bool:

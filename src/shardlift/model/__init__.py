@@ -5,6 +5,7 @@ This package does no file I/O.
 
 from shardlift.model.access import Access, SshAccess
 from shardlift.model.cluster import ADOPTED, SSH, Cluster, ClusterStatus, InstanceType, Node, Strategy
+from shardlift.model.cluster_settings import ClusterSettings
 from shardlift.model.disk import (
     WATERMARK_LOW,
     get_low_watermark,
@@ -27,7 +28,6 @@ from shardlift.model.hooks import (
 from shardlift.model.host_report import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.image import EngineKind, Image, Version, format_java_requirement
 from shardlift.model.observation import (
-    ClusterSettings,
     CopyState,
     Decision,
     Explanation,

@@ -1,12 +1,13 @@
 """Cluster objects that applications depend on: templates, pipelines, stored scripts, lifecycle policies and aliases."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
 from shardlift.model.analysis_files import list_analysis_files
 from shardlift.model.cluster_origin import ClusterOrigin
+from shardlift.model.cluster_settings import ClusterSettings
 from shardlift.model.ism import IsmPosition, IsmState
 
 Body = Mapping[str, Any]
@@ -29,12 +30,12 @@ class ObjectKind(StrEnum):
     STORED_SCRIPT = "stored_script"
     INGEST_PIPELINE = "ingest_pipeline"
     SEARCH_PIPELINE = "search_pipeline"
+    SLM_POLICY = "slm_policy"
     ILM_POLICY = "ilm_policy"
     ISM_POLICY = "ism_policy"
     COMPONENT_TEMPLATE = "component_template"
     INDEX_TEMPLATE = "index_template"
     LEGACY_TEMPLATE = "legacy_template"
-    SLM_POLICY = "slm_policy"
     SM_POLICY = "sm_policy"
 
     @property
@@ -121,6 +122,7 @@ class ClusterObjects:
     `placements`: the settings that decide where each index can start. They are read only for a snapshot.
     `index_files`: the files that the analyzers of each index read. A saved instance has these instead of `indices`.
     `origin`: what a new cluster needs before it can restore the snapshot. It is read only for a snapshot.
+    `settings`: the cluster settings without a task's changes, or None if unknown. They are read only for a snapshot.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -136,6 +138,7 @@ class ClusterObjects:
     placements: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     index_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     origin: ClusterOrigin | None = None
+    settings: ClusterSettings | None = None
 
     @property
     def ism(self) -> IsmState:
@@ -155,6 +158,13 @@ class ClusterObjects:
         """Return the part that is saved with a snapshot, which has the indices' settings itself."""
         files = {name: tuple(list_analysis_files(links.settings)) for name, links in self.indices.items()}
         return replace(self, indices={}, index_files={name: own for name, own in files.items() if own})
+
+    def omit(self, keys: Collection[tuple[ObjectKind, str]]) -> ClusterObjects:
+        kept = {
+            kind: {name: body for name, body in bodies.items() if (kind, name) not in keys}
+            for kind, bodies in self.definitions.items()
+        }
+        return replace(self, definitions=kept)
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})

@@ -70,6 +70,10 @@ class ClusterOrigin:
     repository_root: str = ""
 
 
+def may_hold_secret(name: str, value: str) -> bool:
+    return _is_secret_name(name) or _strip_url_credentials(value) != value
+
+
 def _is_secret_name(name: str) -> bool:
     """Return whether a setting may hold a secret. `access_key` does, but `kms_key_id` only refers to one."""
     words = _WORD.findall(name.lower()) or [""]

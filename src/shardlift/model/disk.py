@@ -6,7 +6,8 @@ A watermark is either a usage ratio (`85%`, `0.85`) or a minimum of free space (
 
 from collections.abc import Callable
 
-from shardlift.model.observation import ClusterSettings, Disk
+from shardlift.model.cluster_settings import ClusterSettings
+from shardlift.model.observation import Disk
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.numbers import parse_size
 

@@ -11,6 +11,7 @@ from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
 
+from shardlift.model.cluster_settings import ClusterSettings
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.readiness import Readiness
@@ -390,32 +391,6 @@ class ObservedIndex:
 
     def _is_setting_enabled(self, key: str) -> bool:
         return self.settings.get(key, "").lower() == "true"
-
-
-@dataclass(frozen=True, slots=True)
-class ClusterSettings:
-    """The cluster settings from `GET _cluster/settings?flat_settings=true`. Lists are joined with commas.
-
-    `defaults` holds the relevant built-in defaults and settings from the responding node's configuration file, plus the
-    awareness settings from the master's file. It is empty unless requested.
-    """
-
-    persistent: Mapping[str, str] = field(default_factory=dict)
-    transient: Mapping[str, str] = field(default_factory=dict)
-    defaults: Mapping[str, str] = field(default_factory=dict)
-
-    def get_layer(self, name: str) -> Mapping[str, str]:
-        """Return the `persistent` or `transient` settings."""
-        return {"persistent": self.persistent, "transient": self.transient}[name]
-
-    def get_effective_value(self, key: str) -> str | None:
-        """Return a setting's effective value. Transient overrides persistent, which overrides the default."""
-        return self.transient.get(key, self.persistent.get(key, self.defaults.get(key)))
-
-    @property
-    def archived_keys(self) -> tuple[str, ...]:
-        """The archived settings, which the running version does not recognize. They block all settings updates."""
-        return tuple(sorted(key for key in {*self.persistent, *self.transient} if key.startswith("archived.")))
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,9 @@ NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, pol
 UNCHECKED = "dependency_check"
 NOT_SUSPENDED = "lifecycle_suspension"
 DETACHED = "backing_index"
+UNSAFE_POLICY = "policy_repository"
+SETTING = "setting"
+FEATURE_STATE = "feature_state"
 
 IndexSettings = Mapping[str, str]
 """Flat `index.*` settings."""
@@ -26,6 +29,7 @@ class SnapshotContents:
     `sizes`: the primary size of each index in bytes, or None if the engine did not report it in time.
     `failures`: why shards are missing.
     `feature_states`: the system indices of each Elasticsearch feature.
+    `temporary_settings`: the record that `model.temporary_settings` decodes, if the snapshot has one.
     """
 
     indices: tuple[str, ...]
@@ -35,6 +39,7 @@ class SnapshotContents:
     failures: tuple[str, ...] = ()
     global_state: bool = True
     feature_states: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    temporary_settings: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +145,8 @@ class RestoreReport:
     """A report on the cluster objects, dependencies and warnings of a snapshot restore.
 
     It does not cover the restored indices themselves. `not_needed` lists the saved objects that a partial restore
-    skipped.
+    skipped. `overwritten` lists the built-in objects that have the original cluster's definition again. `differences`
+    lists what differs from that cluster by the operator's choice, or for safety.
     """
 
     created: tuple[ObjectName, ...] = ()
@@ -150,12 +156,14 @@ class RestoreReport:
     warnings: tuple[str, ...] = ()
     dropped_filters: tuple[DroppedFilter, ...] = ()
     unmanaged: tuple[UnmanagedIndex, ...] = ()
+    overwritten: tuple[ObjectName, ...] = ()
+    differences: tuple[MissingDependency, ...] = ()
 
     @property
     def commands(self) -> tuple[str, ...]:
         """The commands and requests in the report's remedies and warnings."""
         texts = (
-            *(dependency.remedy for dependency in self.missing),
+            *(dependency.remedy for dependency in (*self.missing, *self.differences)),
             *(suspension.resume for suspension in self.suspended),
             *self.warnings,
         )
@@ -172,6 +180,7 @@ class RestoreReport:
         return replace(
             self,
             created=tuple(dict.fromkeys((*earlier.created, *self.created))),
+            overwritten=tuple(dict.fromkeys((*earlier.overwritten, *self.overwritten))),
             suspended=(*(entry for entry in earlier.suspended if entry.index not in known), *self.suspended),
             unmanaged=(*(entry for entry in earlier.unmanaged if entry.index not in known), *self.unmanaged),
         )

@@ -9,6 +9,7 @@ from datetime import datetime
 
 from shardlift.model.observation import ObservedIndex
 from shardlift.model.restore import RestoreReport
+from shardlift.model.temporary_settings import TemporarySettings
 
 HISTORY_UUID = "index.history.uuid"
 """A restore over an index keeps its UUID, and changes this setting. Elasticsearch before 7.9 does not have it."""
@@ -18,6 +19,35 @@ _IDENTITY_SETTINGS = ("index.uuid", HISTORY_UUID, "index.creation_date")
 def get_index_identity(index: ObservedIndex) -> str:
     """Return a value that changes when the index is recreated or overwritten."""
     return " ".join(index.settings.get(key, "") for key in _IDENTITY_SETTINGS)
+
+
+@dataclass(frozen=True, slots=True)
+class GlobalStateCorrection:
+    """What is needed to correct a restored global state. The restore replaces the evidence, so it is read before.
+
+    `temporary`: the snapshot's record of a task's settings, or None if it has none.
+    `fallback`: the values that those settings get without a record. `is_guess`: they are the target's own.
+    `claims`: the claims that the target had.
+    `used_repositories`: those to which the target's policies wrote.
+    """
+
+    temporary: TemporarySettings | None
+    fallback: Mapping[str, str]
+    is_guess: bool
+    claims: Mapping[str, str]
+    used_repositories: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Rebuild:
+    """A restore into a cluster without data of its own, which ends with a comparison with the original cluster.
+
+    `is_new`: the target has never had an index of a user, so its built-in objects count as unedited.
+    `skipped_features`: the snapshot's feature states that the target does not get.
+    """
+
+    is_new: bool = False
+    skipped_features: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +63,7 @@ class RestoreRecord:
     `report`: what it has done so far. `commands` lists the commands in that report.
     `error`: why the last attempt to complete it failed.
     `is_unconfirmed`: it was migrated, and the engine may never have received it. Only an operator completes it.
+    `correction`: it is set from the request for the global state until that has been corrected.
     """
 
     id: str
@@ -55,6 +86,8 @@ class RestoreRecord:
     error: str = ""
     completed_at: datetime | None = None
     is_unconfirmed: bool = False
+    correction: GlobalStateCorrection | None = None
+    rebuild: Rebuild | None = None
 
     def list_left_closed(self, existing: Collection[ObservedIndex]) -> list[str]:
         """Return the indices that the restore has closed, and that nothing has opened or replaced since."""

@@ -18,7 +18,7 @@ from shardlift.errors import EngineError, FencedError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, EngineKind, ObservedNode, Version
+from shardlift.model import Cluster, ObservedNode
 from shardlift.model.cluster_objects import (
     HIDDEN_ISM_OBJECTS,
     ILM_POLICY,
@@ -36,21 +36,23 @@ from shardlift.model.restore import (
     RestoreReport,
     SnapshotContents,
 )
+from shardlift.model.restore_record import Rebuild
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
+from shardlift.planning.restore.comparison import DifferenceReporter, list_differing_objects, list_edited_built_ins
 from shardlift.planning.restore.dependencies import (
     Dependency,
-    Key,
-    build_creation_body,
     find_missing_dependencies,
     list_missing_objects,
     list_streams_without_template,
     sort_by_creation_order,
 )
 from shardlift.planning.restore.ism import IsmRestoreCheck
-from shardlift.planning.restore.lifecycle import DueIndex, list_indices_without_step
+from shardlift.planning.restore.lifecycle import find_interrupted_steps, list_indices_without_step
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
+from shardlift.planning.restore.writing_policies import find_stopped_backups, report_stopped_backups
+from shardlift.restores.objects import ObjectCreator, PolicyRisks
 from shardlift.restores.policies import PolicyKeeper
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import EncryptionError
@@ -59,7 +61,6 @@ from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.unfinished_restores import UnfinishedRestores
 
 _ILM_STEPS = "ILM steps of the restored indices"
-_FIRST_TYPELESS = Version(7, 0, 0)
 
 Names = Mapping[str, str]  # maps old names to new names
 
@@ -86,6 +87,7 @@ class RestoreFinisher:
     `oldest_node`: the target's node with the oldest version.
     `may_be_foreign`: the snapshot may come from a different cluster.
     `note_report`: stores the changes that a second run would not report.
+    `rebuild`: it is set if the restore ends with a comparison with the original cluster.
     """
 
     engine: Engine
@@ -97,12 +99,25 @@ class RestoreFinisher:
     oldest_node: ObservedNode
     may_be_foreign: bool = False
     note_report: Callable[[RestoreReport], Awaitable[None]] = _ignore_report
-    _created: list[ObjectName] = field(default_factory=list)
+    rebuild: Rebuild | None = None
+    _aliases: list[ObjectName] = field(default_factory=list)
+    _differences: list[MissingDependency] = field(default_factory=list)
     _missing: list[MissingDependency] = field(default_factory=list)
     _warnings: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self._policies = PolicyKeeper(self.engine, self.lease, self._format_remedy, self.note_report)
+        self._saved = self.saved_objects or ClusterObjects()
+        self._reporter = DifferenceReporter(self.target.name, self.snapshot, self.oldest_node.engine)
+        self._objects = ObjectCreator(
+            self.engine,
+            self.lease,
+            self._saved,
+            self.oldest_node,
+            self.may_be_foreign,
+            self._format_remedy,
+            self._format_resume_command(),
+        )
 
     async def run(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
@@ -125,17 +140,19 @@ class RestoreFinisher:
 
     def _build_report(self) -> RestoreReport:
         return RestoreReport(
-            created=tuple(self._created),
-            missing=(*self._policies.missing, *self._missing),
+            created=(*self._objects.created, *self._aliases),
+            overwritten=tuple(self._objects.overwritten),
+            missing=(*self._policies.missing, *self._objects.missing, *self._missing),
+            differences=tuple(self._differences),
             suspended=tuple(self._policies.suspended),
             unmanaged=tuple(self._policies.unmanaged),
-            warnings=tuple(self._warnings),
+            warnings=(*self._warnings, *self._policies.warnings),
         )
 
     async def _complete(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
     ) -> RestoreReport:
-        saved = self.saved_objects or ClusterObjects()
+        saved = self._saved
         current = await self.engine.objects.read(self.oldest_node.engine)
         now_ms = int(now.timestamp() * 1000)
         recorded = await self.unfinished.load()
@@ -146,19 +163,7 @@ class RestoreFinisher:
             recorded = {new: recorded[new] for new in restored.values() if new in recorded}
         fresh = {new: old for new, old in recorded.items() if new in current.indices}
         current = await self._add_policy_steps(list_indices_without_step(fresh, saved, current), current)
-        due = await self._policies.find_due_indices(list(current.indices), saved, current, now_ms)
-        await self._policies.suspend_deletions([entry for entry in due if entry.index in fresh])
-        await self._policies.lift_rebuild_blocks(list(fresh), current)
-        needed = find_missing_dependencies(restored, saved, current)
-        absent = list_missing_objects(saved, current)
-        known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
-        for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
-            await self._create_object(key, saved, current, [entry for entry in due if entry.index not in fresh])
-        self._missing += [
-            self._report_unknown_object(dependency, current)
-            for dependency in needed
-            if dependency.key not in known and not dependency.optional
-        ]
+        not_needed = await self._restore_objects(restored, fresh, current, now_ms, everything=everything)
         self._missing += map(
             remedies.report_missing_stream_template, list_streams_without_template(restored.values(), saved, current)
         )
@@ -168,12 +173,60 @@ class RestoreFinisher:
         ]
         await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
         self._warnings += self._collect_warnings(plan, saved, current)
-        postponed = await self._continue_policies(fresh, current, now_ms)
+        latest = current
+        if self._objects.created or self._objects.overwritten or self._aliases:
+            latest = await self.engine.objects.read(self.oldest_node.engine)
+        postponed = await self._continue_policies(fresh, current, latest, now_ms)
         await self.note_report(self._build_report())
         with suppress(StoreError):  # the operator still needs the report
             await self.unfinished.remove(recorded.keys() - postponed)
-        not_needed = tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
+        if self.may_be_foreign and (stopped := find_stopped_backups(saved, latest)):
+            repositories = await self._objects.fetch_repositories(current)
+            self._differences += report_stopped_backups(stopped, repositories, self.target)
+        if self.rebuild is not None:
+            await self._compare(self.rebuild, current, has_global_state=plan.global_state)
         return replace(self._build_report(), not_needed=not_needed)
+
+    async def _restore_objects(
+        self, restored: Names, fresh: Names, actual: ClusterObjects, now_ms: int, *, everything: bool
+    ) -> tuple[ObjectName, ...]:
+        """Suspend the deletions that are due, and then create the objects. Return those that are not needed.
+
+        In a new cluster, a built-in object that the original's operator has edited counts as missing.
+        """
+        saved, keeper = self._saved, self._policies
+        outdated = list_edited_built_ins(saved, actual) if self.rebuild and self.rebuild.is_new else []
+        current = actual.omit(outdated)
+        due = await keeper.find_due_indices(list(current.indices), saved, current, now_ms)
+        await keeper.suspend_deletions([entry for entry in due if entry.index in fresh])
+        await keeper.lift_rebuild_blocks(list(fresh), current)
+        needed = find_missing_dependencies(restored, saved, current, outdated)
+        absent = list_missing_objects(saved, current)
+        known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
+        wanted = sort_by_creation_order([*known, *(absent if everything else ())])
+        risks = PolicyRisks([entry for entry in due if entry.index not in fresh], keeper.unsafe_policies)
+        await self._objects.create_all(wanted, current, risks, outdated)
+        if len(self._objects.overwritten) < len(outdated):  # a factory policy may delete earlier than the original
+            others = [*fresh.keys() - {entry.index for entry in due}]
+            remaining = actual.omit([(ObjectKind(obj.kind), obj.name) for obj in self._objects.overwritten])
+            await keeper.suspend_deletions(await keeper.find_due_indices(others, saved, remaining, now_ms))
+        self._missing += [
+            self._report_unknown_object(dependency, current)
+            for dependency in needed
+            if dependency.key not in known and not dependency.optional
+        ]
+        return tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
+
+    async def _compare(self, rebuild: Rebuild, before: ClusterObjects, *, has_global_state: bool) -> None:
+        """Name what still differs from the original. `before` lacks the objects that this restore has just written."""
+        saved, reporter = self._saved, self._reporter
+        overwritten = {(obj.kind, obj.name) for obj in self._objects.overwritten}
+        differing = [key for key in list_differing_objects(saved, before) if key not in overwritten]
+        self._differences += (*reporter.iter_objects(differing), *reporter.iter_features(rebuild.skipped_features))
+        if saved.settings is not None:
+            self._differences += reporter.iter_settings(saved.settings, await self.engine.fetch_settings())
+        elif rebuild.is_new and not has_global_state:
+            self._differences.append(reporter.report_unknown_settings())
 
     def _report_unknown_object(self, dependency: Dependency, current: ClusterObjects) -> MissingDependency:
         missing = remedies.report_unknown_object(dependency)
@@ -182,24 +235,27 @@ class RestoreFinisher:
         hidden = "if it exists, give Shardlift's account a backend role of its author; otherwise, {}. Then run `{}`"
         return replace(missing, remedy=advise(hidden, missing.remedy, self._format_resume_command()))
 
-    async def _continue_policies(self, fresh: Names, current: ClusterObjects, now_ms: int) -> set[str]:
+    async def _continue_policies(
+        self, fresh: Names, before: ClusterObjects, current: ClusterObjects, now_ms: int
+    ) -> set[str]:
         """Let the indices continue in their policies. Return those that a later run must deal with again.
 
         `fresh` maps their new names to their old ones. Their aliases decide which of them are write indices.
+        `before` is from before the creation of the objects.
         """
         keeper = self._policies
         suspended = {entry.index for entry in keeper.suspended}
-        is_unknown = {ISM_OBJECTS, _ILM_STEPS}.intersection(current.unreadable)
-        if fresh and self._created:
-            current = await self.engine.objects.read(self.oldest_node.engine)
-        if is_unknown or ISM_OBJECTS in current.unreadable:
+        if {ISM_OBJECTS, _ILM_STEPS}.intersection(before.unreadable) or ISM_OBJECTS in current.unreadable:
             return fresh.keys() - suspended
         names = [name for name in fresh if name in current.indices]
         await keeper.end_awaited_rollovers(names, current)
+        managed = (name for name in names if current.get_ilm_policy(current.indices[name].settings.get(ILM_POLICY, "")))
+        steps = find_interrupted_steps((name for name in managed if name not in suspended), before)
+        await keeper.repeat_interrupted_steps(steps, is_ilm_stopped=current.is_ilm_stopped)
         hidden = self._report_hidden_indices(names, current)
         check = IsmRestoreCheck(self.saved_objects, current, now_ms)
         decisions = list(filter(None, (check.decide(fresh[name], name) for name in names if name not in hidden)))
-        absent = {entry.name for entry in self._missing if entry.kind in LIFECYCLE_POLICIES}
+        absent = {entry.name for entry in (*self._objects.missing, *self._missing) if entry.kind in LIFECYCLE_POLICIES}
         waiting = {entry.index for entry in decisions if entry.policy in absent}
         waiting |= {name for name in names if current.indices[name].settings.get(ILM_POLICY) in absent} - suspended
         await keeper.apply_ism_decisions([entry for entry in decisions if entry.index not in waiting])
@@ -227,47 +283,6 @@ class RestoreFinisher:
         explained = {name: replace(current.indices[name], policy_step=steps[name]) for name in names if name in steps}
         return replace(current, indices={**current.indices, **explained})
 
-    async def _create_object(
-        self, key: Key, saved: ClusterObjects, current: ClusterObjects, others_due: Sequence[DueIndex]
-    ) -> None:
-        """Create an object, unless it is a policy that could do harm. `others_due` have not been restored."""
-        kind, name = key
-        if kind in LIFECYCLE_POLICIES and (problem := self._find_policy_problem(name, current, others_due)):
-            self._missing.append(MissingDependency(kind, name, *problem))
-            return
-        if kind is ObjectKind.SLM_POLICY and self.may_be_foreign:  # it cannot be disabled
-            self._warnings.append(remedies.warn_about_skipped_schedule(name, saved.get_definitions(kind)[name]))
-            return
-        typeless = self.oldest_node.engine is EngineKind.OPENSEARCH or self.oldest_node.version >= _FIRST_TYPELESS
-        body = build_creation_body(kind, saved.get_definitions(kind)[name], typeless=typeless)
-        is_disabled = kind is ObjectKind.SM_POLICY and self.may_be_foreign and body["enabled"]
-        body = {**body, "enabled": False} if is_disabled else body
-        if error := await self._try_change(self.engine.objects.create(kind, name, body)):
-            self._missing.append(MissingDependency(kind, name, error.message, self._format_remedy(error.status)))
-            return
-        self._created.append(ObjectName(kind, name))
-        if is_disabled:
-            self._warnings.append(remedies.warn_about_disabled_schedule(name))
-
-    def _find_policy_problem(
-        self, name: str, current: ClusterObjects, others_due: Sequence[DueIndex]
-    ) -> tuple[str, str] | None:
-        """Return why it is unsafe to create a lifecycle policy, and the remedy."""
-        if others := [entry.index for entry in others_due if entry.policy == name]:
-            return remedies.explain_endangered_indices(others, self._format_resume_command())
-        suspension_error = self._policies.unsafe_policies.get(name)
-        if not (suspension_error or {*current.unreadable} - {HIDDEN_ISM_OBJECTS, SM_OBJECTS}):
-            return None
-        if suspension_error and suspension_error.status != HTTPStatus.FORBIDDEN:
-            reason = f"it would delete a restored index, and could not be suspended: {suspension_error.message}"
-            return reason, self._format_remedy(suspension_error.status)
-        if current.read_errors:
-            what, error = next(iter(current.read_errors.items()))
-            return f"Shardlift could not read the {what}: {error}", self._format_remedy(None)
-        # A policy runs with the permissions of its author, and these are probably too few.
-        reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
-        return reason, self._format_remedy(HTTPStatus.FORBIDDEN)
-
     async def _add_aliases(self, owners: list[str], saved: ClusterObjects, current: ClusterObjects) -> None:
         for change in plan_aliases(owners, saved, current):
             if isinstance(change, MissingDependency):
@@ -275,7 +290,7 @@ class RestoreFinisher:
             elif error := await self._try_change(self.engine.objects.update_aliases(change.actions)):
                 self._missing.append(MissingDependency("alias", change.alias, error.message, change.as_request()))
             else:
-                self._created.append(ObjectName("alias", change.alias))
+                self._aliases.append(ObjectName("alias", change.alias))
 
     async def _try_change(self, change: Awaitable[None]) -> EngineError | None:
         self.lease.check()

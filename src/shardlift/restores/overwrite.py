@@ -36,15 +36,17 @@ from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore.interruption import format_open_request
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
+from shardlift.planning.restore.rebuild import has_user_data
 from shardlift.planning.restore.safety_snapshot import (
     is_shard_unreadable,
     list_indices_on_absent_nodes,
     list_unsaved_indices,
     warn_about_unassigned_primaries,
 )
-from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SECURITY_PREFIXES, SYSTEM_PREFIXES
+from shardlift.planning.restore.selection import SECURITY_FEATURE, SECURITY_PREFIXES
 from shardlift.planning.roles import is_data_node
 from shardlift.restores.recorder import RestoreRecorder
+from shardlift.restores.repositories import may_have_own_repository
 from shardlift.snapshots.leftovers import delete_leftovers
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
@@ -99,6 +101,7 @@ class OverwriteGuard:
 
     `existing_names`: the names that are in use in the target cluster before the restore.
     `streams`: the target cluster's data streams before the restore.
+    `is_rebuilt`: the target has no data except that of the same snapshot, and what was written since.
     """
 
     snapshots: SnapshotService
@@ -110,6 +113,7 @@ class OverwriteGuard:
     plan: RestorePlan
     existing_names: Mapping[str, NameKind]
     streams: Mapping[str, Sequence[str]]
+    is_rebuilt: bool
 
     async def prepare(
         self, confirm: str, repository: str, deadline: RequestDeadline | None, warnings: Sequence[str]
@@ -124,21 +128,11 @@ class OverwriteGuard:
         require_permission(Permission.OVERWRITE)
         await self._require_admin_certificate()
         await self._require_no_data_on_absent_nodes()
+        is_unsaved = not repository and await self._may_go_without_snapshot()
         if confirm != self.target.name:
-            if failure := await self.snapshots.find_verification_error(self.target, repository):
-                warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
-            warnings = (
-                *warnings,
-                *warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards()),
-            )
-            if not confirm:
-                set_audit_action(PREVIEW)
-            raise UsageError(
-                ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
-                field="confirm",
-                value=confirm or None,
-                remedy=f'send "confirm": "{self.target.name}"',
-            )
+            raise await self._request_confirmation(confirm, repository, warnings, is_unsaved=is_unsaved)
+        if is_unsaved:
+            return SafetySnapshotResult()
         if not (indices := await self._select_snapshot_indices()) and not self.plan.feature_states:
             return SafetySnapshotResult(unsaved_indices=self.plan.replaced)
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
@@ -148,7 +142,7 @@ class OverwriteGuard:
                 self.lease, self.target, name, note, indices, requested=repository
             )
         except NoRepositoryError as error:
-            if self._is_target_cluster_empty():
+            if not (has_user_data(self.existing_names) or self.plan.replaces_user_data):
                 return SafetySnapshotResult()
             raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
         except EngineError as error:
@@ -157,6 +151,20 @@ class OverwriteGuard:
         if unsaved:  # a node may have left during the snapshot
             await self._require_no_data_on_absent_nodes()
         return SafetySnapshotResult(snapshot, unsaved)
+
+    async def _request_confirmation(
+        self, confirm: str, repository: str, warnings: Sequence[str], *, is_unsaved: bool
+    ) -> UsageError:
+        parts = [describe_overwrite(self.plan, self.target.name), *warnings]
+        if is_unsaved and has_user_data(self.existing_names):
+            parts.append("there will be no safety snapshot, because the cluster has no repository of its own")
+        elif failure := await self.snapshots.find_verification_error(self.target, repository):
+            parts.append(f"{_UNRELIABLE}: {failure}")
+        parts += warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards())
+        if not confirm:
+            set_audit_action(PREVIEW)
+        remedy = f'send "confirm": "{self.target.name}"'
+        return UsageError(". Warning: ".join(parts), field="confirm", value=confirm or None, remedy=remedy)
 
     async def _require_admin_certificate(self) -> None:
         """Raise RefusedError if OpenSearch's security plugin would not let the account replace its index."""
@@ -335,14 +343,9 @@ class OverwriteGuard:
         except NotFoundError as error:
             raise RefusedError(f"nothing was replaced, because {error.message}", remedy=error.remedy) from None
 
-    def _is_target_cluster_empty(self) -> bool:
-        """Return whether the target cluster has no user data.
-
-        Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.
-        """
-        names = [name for name, kind in self.existing_names.items() if kind is not NameKind.ALIAS]
-        has_only_system_indices = all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
-        return has_only_system_indices and not self.plan.replaces_user_data
+    async def _may_go_without_snapshot(self) -> bool:
+        """Return whether a rebuilt cluster only gets settings or users, and has only the original's repositories."""
+        return self.is_rebuilt and not self.plan.replaces_user_data and not await may_have_own_repository(self.engine)
 
     def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
         if error.is_retryable:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from shardlift.engine.protocol import Engine
 from shardlift.model.restore import RestoreReport
-from shardlift.model.restore_record import RestoreRecord, get_index_identity
+from shardlift.model.restore_record import GlobalStateCorrection, RestoreRecord, get_index_identity
 from shardlift.store.database import StoreError
 from shardlift.store.leases import Lease
 from shardlift.store.restore_records import RestoreRecords
@@ -26,8 +26,8 @@ class RestoreRecorder:
     record: RestoreRecord
 
     async def begin(self) -> None:
-        """Store the record. A restore without indices leaves nothing to complete, and needs none."""
-        if self.record.indices:
+        """Store the record. A restore of only the saved objects leaves nothing to complete, and needs none."""
+        if self.record.indices or self.record.global_state:
             await self.records.add(self.lease.cluster_id, self.record)
 
     async def note_closing(self, names: Collection[str]) -> None:
@@ -38,6 +38,13 @@ class RestoreRecorder:
         identities = {**self.record.identities, **{index.name: get_index_identity(index) for index in indices}}
         closed = self.record.closed | {index.name for index in indices if not index.closed}
         await self._save_intent(replace(self.record, identities=identities, closed=closed))
+
+    async def note_global_state(self, correction: GlobalStateCorrection) -> None:
+        await self._save_intent(replace(self.record, correction=correction))
+
+    async def note_corrected(self) -> None:
+        """Record that the global state needs no correction anymore, also because the engine has refused it."""
+        await self._save_result(replace(self.record, correction=None))
 
     async def note_open(self, names: Collection[str]) -> None:
         await self._save_result(replace(self.record, closed=self.record.closed.difference(names)))
@@ -64,9 +71,10 @@ class RestoreRecorder:
         `is_completed`: the policies and objects of the accepted indices have been dealt with.
         """
         record = self.record
-        if not record.indices:
+        if not (record.indices or record.global_state):
             return True
-        if record.closed or record.sent - record.accepted or (record.accepted and not is_completed):
+        is_unsettled = record.correction or record.closed or record.sent - record.accepted
+        if is_unsettled or (record.accepted and not is_completed):
             return False
         with suppress(StoreError):
             await self.records.remove(record)

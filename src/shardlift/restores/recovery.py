@@ -25,6 +25,7 @@ from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.interruption import describe_interruption
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.restores.completion import RestoreFinisher, load_saved_objects
+from shardlift.restores.global_state import GlobalStateCorrector
 from shardlift.restores.overwrite import CLOSING_SUBJECT, set_indices_closed
 from shardlift.restores.placement import PlacementCorrector, PlacementPlan
 from shardlift.restores.recorder import RestoreRecorder
@@ -106,7 +107,8 @@ class _Attempt:
 
     def __post_init__(self) -> None:
         database = self.recovery.store.database
-        self._changes = ChangeSender.from_journal(Journal(database, self.recorder.lease), self.engine)
+        self._journal = Journal(database, self.recorder.lease)
+        self._changes = ChangeSender.from_journal(self._journal, self.engine)
         self._unfinished = UnfinishedRestores(database, self.cluster.id, self.recorder.record.snapshot)
 
     async def run(self) -> RestoreReport:
@@ -127,6 +129,7 @@ class _Attempt:
 
     async def _complete_indices(self) -> RestoreReport:
         await self._changes.settle(RESTORE_SUBJECT)
+        state = await GlobalStateCorrector(self._journal, self._changes, self.recorder).run()
         record = await self._identify_snapshot(self.recorder.record)
         progress = await self.engine.restores.fetch_progress()
         recovered = {index.index for index in progress.restored if index.snapshot == record.snapshot}
@@ -138,8 +141,8 @@ class _Attempt:
         }
         await self.recorder.note_acceptance(restored.values())
         await self._unfinished.remove((record.sent | record.accepted).difference(restored.values()))
-        report = await self._finish(record, restored) if restored else RestoreReport()
-        report = report.add_earlier_changes(self.recorder.record.report)
+        report = await self._finish(record, restored) if restored or record.global_state else RestoreReport()
+        report = combine_reports(report, state).add_earlier_changes(self.recorder.record.report)
         return replace(report, warnings=(*describe_interruption(record, restored, existing), *report.warnings))
 
     async def _identify_snapshot(self, record: RestoreRecord) -> RestoreRecord:
@@ -166,6 +169,7 @@ class _Attempt:
             oldest,
             record.may_be_foreign,
             recorder.note_report,
+            record.rebuild,
         )
         plan, now = _rebuild_plan(record, restored), self.recovery.clock.now()
         report = await finisher.run(plan, SnapshotContents(()), now, everything=record.everything)

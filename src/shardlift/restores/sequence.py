@@ -1,15 +1,17 @@
 """The order of a restore's changes, which may take several requests, and the combined report on them."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
-from shardlift.errors import EngineError, ShardliftError
+from shardlift.errors import EngineError, RefusedError, ShardliftError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model.restore import RestoreReport, SnapshotContents
+from shardlift.model.restore_record import GlobalStateCorrection
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.restores.completion import RestoreFinisher
+from shardlift.restores.global_state import GlobalStateCorrector
 from shardlift.restores.overwrite import OverwriteGuard
 from shardlift.restores.placement import PlacementCorrector
 from shardlift.restores.recorder import RestoreRecorder
@@ -18,7 +20,7 @@ from shardlift.timing.clock import Clock
 
 @dataclass
 class RestoreSequence:
-    """Carries out a planned and confirmed restore."""
+    """Carries out a planned and confirmed restore. `correction` is set if it includes the global state."""
 
     overwrite: OverwriteGuard
     corrector: PlacementCorrector
@@ -26,19 +28,46 @@ class RestoreSequence:
     make_finisher: Callable[[], RestoreFinisher]
     contents: SnapshotContents
     clock: Clock
+    state_corrector: GlobalStateCorrector
+    correction: GlobalStateCorrection | None
+    _state_report: RestoreReport = field(default_factory=RestoreReport)
     _is_completed: bool = False
 
     async def run(self, warnings: Sequence[str]) -> RestoreReport:
         """Restore, and return a report that includes `warnings`. What remains undone stays on record."""
         await self.recorder.begin()
         try:
+            await self._restore_global_state()
             await self._submit(self.recorder.record.safety_snapshot)
             lockout = await self.overwrite.wait_for_security_index()
             report = await self.complete(self.corrector.submitter.plan, everything=self.recorder.record.everything)
         except ShardliftError as error:
+            self._mention_global_state(error)
             error.remedy = join_remedies("; ", filter(None, (error.remedy, *await self._end()))) or None
             raise
+        report = combine_reports(report, self._state_report)
         return replace(report, warnings=(*lockout, *warnings, *report.warnings, *await self._end()))
+
+    async def _restore_global_state(self) -> None:
+        """Raises RefusedError if ILM would save the indices to a repository of the original cluster."""
+        if self.correction is None:
+            return
+        await self.corrector.submitter.submit_global_state(self.correction, self.contents)
+        self._state_report = await self.state_corrector.run()
+        if self.corrector.submitter.plan.names and (danger := self.state_corrector.endangering):
+            raise RefusedError(
+                f"no index was restored because of the ILM policy {quote_name(danger[0].name)}: {danger[0].reason}",
+                remedy="repeat the restore afterward",
+            )
+
+    def _mention_global_state(self, error: ShardliftError) -> None:
+        if not self.corrector.submitter.has_global_state:
+            return
+        safety = self.recorder.record.safety_snapshot
+        saved = f", and the previous one is in the safety snapshot {safety}" if safety else ""
+        error.message += f"; the global state has been replaced{saved}"
+        notes = (f"{quote_name(entry.name)}: " + entry.remedy for entry in self._state_report.missing)
+        error.remedy = join_remedies("; ", filter(None, (*notes, error.remedy, *self._state_report.warnings)))
 
     async def _end(self) -> tuple[str, ...]:
         if await self.recorder.end(is_completed=self._is_completed):
@@ -78,13 +107,13 @@ class RestoreSequence:
         return combine_reports(report, placed)
 
 
-def combine_reports(objects: RestoreReport, placement: RestoreReport) -> RestoreReport:
-    """Combine the finisher's report with that on the filters."""
+def combine_reports(objects: RestoreReport, other: RestoreReport) -> RestoreReport:
+    """Combine the finisher's report with that on the filters, or on the global state."""
     return replace(
         objects,
-        missing=(*objects.missing, *placement.missing),
-        warnings=(*placement.warnings, *objects.warnings),
-        dropped_filters=placement.dropped_filters,
+        missing=(*objects.missing, *other.missing),
+        warnings=(*other.warnings, *objects.warnings),
+        dropped_filters=(*objects.dropped_filters, *other.dropped_filters),
     )
 
 

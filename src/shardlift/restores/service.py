@@ -5,68 +5,54 @@ Shardlift's own part, see `recovery.py`.
 """
 
 import asyncio
-import math
 import uuid
-from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
-from itertools import takewhile
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import RequestDeadline
-from shardlift.engine.protocol import Engine
-from shardlift.engine.snapshot_search import SnapshotSearch
 from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, make_usage_error
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
+from shardlift.model import Cluster, ObservedSnapshot, SnapshotState
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
-from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.cluster_objects import ClusterObjects
-from shardlift.model.observation import find_oldest_node
-from shardlift.model.rebuilt_names import find_unfinished_copies
 from shardlift.model.restore import (
     NO_INDICES,
     IndexRestore,
-    NameKind,
     RestoreOptions,
     RestoreReport,
-    SnapshotContents,
 )
 from shardlift.model.restore_record import RestoreRecord
 from shardlift.model.snapshot import VerificationStatus
-from shardlift.model.snapshot_marks import SnapshotMarks
-from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
+from shardlift.model.upgrade_periods import mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.global_state import plan_correction
 from shardlift.planning.restore.interruption import add_recovered_results
-from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.placement_messages import describe_dropped_filters
 from shardlift.planning.restore.plan import (
-    IncompleteSnapshotError,
-    RestoreContext,
     RestorePlan,
-    check_snapshot_version,
-    plan_restore,
-    require_restore_space,
 )
-from shardlift.planning.restore.remedies import warn_about_unfinished_copies
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.restores.completion import RestoreFinisher, load_saved_objects
 from shardlift.restores.failures import explain_failures
+from shardlift.restores.global_state import GlobalStateCorrector
 from shardlift.restores.index_files import check_index_files
 from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
-from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan_placement
+from shardlift.restores.placement import PlacementCorrector
 from shardlift.restores.recorder import RestoreRecorder
 from shardlift.restores.recovery import RestoreRecovery
 from shardlift.restores.sequence import RestoreSequence
 from shardlift.restores.submission import RESTORE_SUBJECT, RestoreSubmitter
+from shardlift.restores.target_plan import PlannedRestore, RestoreRequest, plan_on_target
 from shardlift.snapshots.listing import locate_snapshot
 from shardlift.snapshots.repository import resolve_repository
 from shardlift.snapshots.service import SnapshotService, lock_cluster
@@ -78,8 +64,6 @@ from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
 from shardlift.store.unfinished_restores import UnfinishedRestores
 from shardlift.timing.clock import Clock
-
-_FIRST_FEATURES_ONLY = Version(8, 0, 0)
 
 
 class RestoreStatus(StrEnum):
@@ -106,38 +90,6 @@ class StartedRestore:
         """Whether the restored indices have the aliases that they had in the snapshot."""
         kinds = {obj.kind for obj in self.report.created} - {obj.kind for obj in self.report.missing}
         return self.plan.aliases or "alias" in kinds
-
-
-@dataclass(frozen=True, slots=True)
-class _RestoreRequest:
-    """What to restore. `saved` has the snapshot's objects.
-
-    `deletions`: when the source cluster has last deleted an index of each name.
-    """
-
-    source: Cluster
-    target: Cluster
-    snapshot: ObservedSnapshot
-    saved: ClusterObjects | None
-    indices: str
-    renaming: RenamePattern
-    options: RestoreOptions
-    deletions: Mapping[str, float]
-
-
-@dataclass(frozen=True, slots=True)
-class _PlannedRestore:
-    """A plan, and the state of the target cluster that it is based on. `repository` is that cluster's name for it."""
-
-    plan: RestorePlan
-    repository: str
-    contents: SnapshotContents
-    existing_names: Mapping[str, NameKind]
-    streams: Mapping[str, Sequence[str]]
-    oldest: ObservedNode
-    warnings: list[str]
-    placement: PlacementPlan
-    exempts_from_ism: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,21 +199,19 @@ class RestoreService:
         )
         _require_finished_snapshot(snapshot, source)
         saved, warnings = await self._load_saved_objects(source, snapshot)
-        request = _RestoreRequest(source, target, snapshot, saved, indices, renaming, options, deletions)
+        request = RestoreRequest(source, target, snapshot, saved, indices, renaming, options, deletions)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
             recovered = await self._load_recovered(lease, target, snapshot.name, retries=indices == NO_INDICES)
             await changes.settle(RESTORE_SUBJECT)
+            if options.global_state:
+                _require_no_held_canary(await self._store.load_cluster(target.id))
             if safety_repository:  # an invalid name is an error, even if no safety snapshot is needed
                 await resolve_repository(target, engine, safety_repository)
-            planned = await _plan_on_target(engine, request)
-            plan = planned.plan
+            planned = await plan_on_target(engine, request)
             hosts = self._backend.get_cluster_driver(target)
-            warnings += (*planned.warnings, *await check_index_files(engine, hosts, target, plan, saved))
-            clock = self._backend.get_clock(target, self._clock)
-            overwrite = OverwriteGuard(
-                self._snapshots, clock, engine, lease, changes, target, plan, planned.existing_names, planned.streams
-            )
+            warnings += (*planned.warnings, *await check_index_files(engine, hosts, target, planned.plan, saved))
+            overwrite = self._build_guard(target, planned, lease, changes)
             confirm = target.name if into and options.confirm == into else options.confirm
             drops = describe_dropped_filters(planned.placement.dropped, is_done=False)
             safety = await overwrite.prepare(confirm, safety_repository, deadline, (*warnings, *drops))
@@ -270,8 +220,7 @@ class RestoreService:
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
             safety_name = safety.snapshot.observed.name if safety.snapshot else None
-            recorder = RestoreRecorder(self._recovery.records, lease, engine, _build_record(request, plan, safety_name))
-            sequence = self._build_sequence(request, planned, overwrite, recorder)
+            sequence = await self._build_sequence(request, planned, overwrite, safety_name)
 
             async def restore() -> StartedRestore:
                 report = await sequence.run(warnings)
@@ -281,10 +230,28 @@ class RestoreService:
 
             return await _run_shielded(restore())
 
-    def _build_sequence(
-        self, request: _RestoreRequest, planned: _PlannedRestore, overwrite: OverwriteGuard, recorder: RestoreRecorder
+    def _build_guard(
+        self, target: Cluster, planned: PlannedRestore, lease: Lease, changes: ChangeSender
+    ) -> OverwriteGuard:
+        return OverwriteGuard(
+            self._snapshots,
+            self._backend.get_clock(target, self._clock),
+            changes.engine,
+            lease,
+            changes,
+            target,
+            planned.plan,
+            planned.existing_names,
+            planned.streams,
+            planned.is_rebuilt,
+        )
+
+    async def _build_sequence(
+        self, request: RestoreRequest, planned: PlannedRestore, overwrite: OverwriteGuard, safety_snapshot: str | None
     ) -> RestoreSequence:
-        target, name, changes = request.target, request.snapshot.name, overwrite.changes
+        target, name, changes, lease = request.target, request.snapshot.name, overwrite.changes, overwrite.lease
+        engine, record = changes.engine, _build_record(request, planned, safety_snapshot)
+        recorder = RestoreRecorder(self._recovery.records, lease, engine, record)
         unfinished = UnfinishedRestores(self._store.database, target.id, name)
         submitter = RestoreSubmitter(
             changes,
@@ -299,18 +266,26 @@ class RestoreService:
         )
         make_finisher = partial(
             RestoreFinisher,
-            changes.engine,
-            recorder.lease,
+            engine,
+            lease,
             unfinished,
             target,
             name,
             request.saved,
             planned.oldest,
-            recorder.record.may_be_foreign,
+            record.may_be_foreign,
             recorder.note_report,
+            record.rebuild,
         )
         corrector = PlacementCorrector(changes, submitter, planned.placement, request.saved)
-        return RestoreSequence(overwrite, corrector, recorder, make_finisher, planned.contents, self._clock)
+        state_corrector = GlobalStateCorrector(Journal(self._store.database, lease), changes, recorder)
+        correction = None
+        if planned.plan.global_state:
+            settings, objects = await engine.fetch_settings(), await engine.objects.read_metadata()
+            correction = plan_correction(planned.contents, request.saved, settings, objects)
+        return RestoreSequence(
+            overwrite, corrector, recorder, make_finisher, planned.contents, self._clock, state_corrector, correction
+        )
 
     async def _list_records(self, target: Cluster, snapshot: str) -> list[RestoreRecord]:
         records = await self._recovery.records.list_for_cluster(target.id)
@@ -391,8 +366,8 @@ class RestoreService:
         return saved, [*warnings, *unreadable]
 
 
-def _build_record(request: _RestoreRequest, plan: RestorePlan, safety_snapshot: str | None) -> RestoreRecord:
-    snapshot = request.snapshot
+def _build_record(request: RestoreRequest, planned: PlannedRestore, safety_snapshot: str | None) -> RestoreRecord:
+    snapshot, plan = request.snapshot, planned.plan
     return RestoreRecord(
         id=uuid.uuid7().hex,
         snapshot=snapshot.name,
@@ -402,9 +377,10 @@ def _build_record(request: _RestoreRequest, plan: RestorePlan, safety_snapshot: 
         global_state=plan.global_state,
         snapshot_uuid=snapshot.uuid,
         snapshot_ended_at=snapshot.ended_at,
-        may_be_foreign=snapshot.foreign or request.saved is None or request.target.id != request.source.id,
+        may_be_foreign=request.is_foreign or request.saved is None or planned.rebuild is not None,
         everything=request.indices in {"", "*", NO_INDICES} and not request.renaming.pattern,
         safety_snapshot=safety_snapshot,
+        rebuild=planned.rebuild,
     )
 
 
@@ -427,6 +403,14 @@ def parse_rename_template(template: str) -> RenamePattern:
         raise make_usage_error(error, "rename", template) from None
 
 
+def _require_no_held_canary(target: Cluster) -> None:
+    if target.held_canary is not None:
+        raise RefusedError(
+            f"the global state would remove the exclusion that keeps shards off the canary {target.held_canary.node}",
+            remedy=advise("first approve or reject it, as `shardlift status {}` shows", target.name),
+        )
+
+
 def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> None:
     list_command = command("shardlift snapshot list {}", source.name)
     if snapshot.state is SnapshotState.RUNNING:
@@ -441,51 +425,6 @@ def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> N
         )
 
 
-async def _get_shared_repository(engine: Engine, snapshot: ObservedSnapshot, source: Cluster, target: Cluster) -> str:
-    """Return the name under which the target cluster has registered the snapshot's repository.
-
-    The snapshot is matched by UUID, because both clusters may have one with the same name.
-    """
-    holders = await engine.restores.locate_snapshot(snapshot.name, snapshot.uuid) if snapshot.uuid else {}
-    if not holders:
-        raise RefusedError(
-            f"no repository of {target.name} has the snapshot {quote_name(snapshot.name)} of {source.name}",
-            remedy=f"register the repository of {source.name} on that cluster as read-only "
-            "(`shardlift docs snapshots`)",
-        )
-    return min(holders)
-
-
-async def _suggest_complete_snapshot(
-    engine: Engine, repository: str, indices: Collection[str], periods: UpgradePeriods, nodes: Sequence[ObservedNode]
-) -> str:
-    """Return a message suffix that names the latest snapshot from which all nodes can restore the given indices."""
-    marks = SnapshotMarks(periods=reconcile_periods(periods, nodes), nodes=nodes)
-
-    def list_candidates(snapshots: list[ObservedSnapshot]) -> list[ObservedSnapshot]:
-        """Return the snapshots that have the indices or are unread, newest first."""
-        return [
-            snapshot
-            for snapshot in marks.mark_snapshots(snapshots)
-            if snapshot.state is SnapshotState.SUCCESS and all(can_restore(node.version, snapshot) for node in nodes)
-            if snapshot.indices is None or {*indices} <= {*snapshot.indices}
-        ]
-
-    async def list_unread(snapshots: list[ObservedSnapshot]) -> SnapshotNeeds:
-        return SnapshotNeeds(list(takewhile(lambda snapshot: snapshot.indices is None, list_candidates(snapshots))))
-
-    search = SnapshotSearch(engine)
-    await search.list_snapshots([repository])
-    await search.read_until_decided(list_unread)
-    complete = [snapshot for snapshot in list_candidates(search.snapshots) if snapshot.indices is not None]
-    if not complete and search.problems:
-        return ""
-    if not complete:
-        return ", but no successful snapshot in this repository contains them"
-    at, name = complete[0].started_at, complete[0].name
-    return f": the latest successful snapshot that contains them is {quote_name(name)}, from {at:%Y-%m-%d %H:%M} UTC"
-
-
 def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestoreState, ...]:
     groups: dict[str, list[IndexRestore]] = {}
     for index in restored:
@@ -497,49 +436,3 @@ def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestor
 
 def _get_sort_key(restore: SnapshotRestoreState) -> tuple[bool, int]:
     return restore.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in restore.indices)
-
-
-async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedRestore:
-    """Read the target cluster and the snapshot's contents, and decide what to restore. This changes nothing."""
-    source, target, snapshot = request.source, request.target, request.snapshot
-    repository = snapshot.repository
-    nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
-    nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
-    warnings = check_snapshot_version(snapshot, target.name, nodes)
-    if target.id != source.id:
-        repository = await _get_shared_repository(engine, snapshot, source, target)
-    contents = await engine.restores.fetch_contents(repository, snapshot.name)
-    existing_names = await engine.restores.list_names()
-    oldest = find_oldest_node(nodes)
-    has_streams = NameKind.DATA_STREAM in existing_names.values()
-    streams = (await engine.objects.read_metadata()).data_streams if has_streams else {}
-    features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
-    started_at_s = snapshot.started_at.timestamp() if snapshot.started_at else math.inf
-    unfinished = find_unfinished_copies(contents.indices, started_at_s, request.deletions)
-    context = RestoreContext(request.options, request.saved, streams, features_only, unfinished)
-    try:
-        plan = plan_restore(contents, request.indices, request.renaming, existing_names, context)
-    except IncompleteSnapshotError as error:
-        error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
-            engine, repository, error.indices, target.upgrade_periods, nodes
-        )
-        raise
-    warnings += warn_about_unfinished_copies(unfinished - plan.indices.keys(), contents)
-    require_restore_space(plan, target.name, nodes, settings)
-    placement = await plan_placement(engine, target, plan, request.saved)
-    exempts_from_ism = oldest.engine is EngineKind.OPENSEARCH and await _needs_ism_exemption(engine, request.saved)
-    return _PlannedRestore(
-        plan, repository, contents, existing_names, streams, oldest, warnings, placement, exempts_from_ism
-    )
-
-
-async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:
-    """Without saved positions, the templates choose the policies, unless ISM may hide what they would attach."""
-    has_positions = get_saved_ism_state(saved) is not None
-    try:
-        ism = await engine.ism.read_policies()
-    except EngineError as error:
-        if error.status is None:
-            raise
-        return has_positions  # only the plugin can deny the request, or fail to search its index
-    return ism.may_have_policies if has_positions else ism.may_lack_policies

@@ -13,6 +13,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind
 from shardlift.model.changes import ClusterChange, RestoreResult
 from shardlift.model.restore import NameKind, RestoreSpec, SnapshotContents
+from shardlift.model.restore_record import GlobalStateCorrection
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.parts import RestorePart
 from shardlift.planning.restore.plan import RestorePlan
@@ -44,20 +45,31 @@ class RestoreSubmitter:
     recorder: RestoreRecorder
     exempts_from_ism: bool
     accepted: list[str] = field(default_factory=list)
+    has_global_state: bool = False
+
+    async def submit_global_state(self, correction: GlobalStateCorrection, contents: SnapshotContents) -> None:
+        """Restore the global state alone. By default, the engine would add all feature states."""
+        features = () if contents.feature_states else None
+        await self.recorder.note_global_state(correction)
+        try:
+            await self._send(
+                RestoreSpec(self.repository, self.snapshot, (), global_state=True, feature_states=features), ()
+            )
+        except RefusedError, ChangeRefusedError:
+            await self.recorder.note_corrected()
+            raise
+        self.has_global_state = True
 
     async def submit(self, parts: Sequence[RestorePart], contents: SnapshotContents) -> None:
-        """Send a request for each part.
-
-        The global state and the feature states go with the last one, because they can end the account's access.
-        """
+        """Send a request for each part. The feature states go with the last one, because they can end the access."""
         plan = self.plan
-        if plan.is_destructive and not parts:
+        if plan.feature_states and not parts:
             parts = [RestorePart(())]
         for part in parts:
             order = self._build_order(part)
             if part is parts[-1]:
                 features = plan.feature_states if contents.feature_states and plan.is_destructive else None
-                order = replace(order, global_state=plan.global_state, feature_states=features)
+                order = replace(order, feature_states=features)
             await self._record_and_send(order, plan.replaced)
             self.accepted += part.names
 
@@ -107,7 +119,7 @@ class RestoreSubmitter:
             if error.status != HTTPStatus.BAD_REQUEST:
                 raise
             if not (order.aliases and error.types & _ALIAS_CONFLICTS):  # any other cause recurs without the aliases
-                unchanged = "" if self.accepted else "nothing was changed; "
+                unchanged = "" if self.accepted or self.has_global_state else "nothing was changed; "
                 raise RefusedError(
                     f"{target.name} rejected the restore: {error.message}",
                     remedy=f"{unchanged}exclude the items in the error",

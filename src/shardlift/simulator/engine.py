@@ -413,12 +413,18 @@ class _BaseSimEngine(Engine):
         async with self._calls.read("mounts") as world:
             return find_mounted_indices({name: index.settings for name, index in world.indices.items()})
 
-    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
+    async def take_snapshot(
+        self, repository: str, name: str, indices: str, *, partial: bool = False, temporary_settings: str = ""
+    ) -> None:
         await self._calls.change(
             "take_snapshot",
             f"{repository}/{name}",
             lambda world: snapshots.start_snapshot(
-                _require_repository_enabled(world), name, indices, may_be_empty=partial
+                _require_repository_enabled(world),
+                name,
+                indices,
+                may_be_empty=partial,
+                temporary_settings=temporary_settings,
             ),
         )
 

@@ -311,11 +311,15 @@ class SlmRuns:
 
 @dataclass(slots=True)
 class GlobalState:
-    """The global state in a snapshot. `objects` has the request body that creates each object."""
+    """The global state in a snapshot. `objects` has the request body that creates each object.
+
+    `temporary_settings`: Shardlift's record in the snapshot's metadata.
+    """
 
     persistent: dict[str, str] = field(default_factory=dict)
     objects: dict[ObjectKind, dict[str, Body]] = field(default_factory=dict)
     slm_runs: dict[str, SlmRuns] = field(default_factory=dict)
+    temporary_settings: str = ""
 
 
 @dataclass(slots=True)

@@ -1,6 +1,7 @@
 """The simulated implementation of `engine.protocol.RestoresApi`."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, ObservedIndex
@@ -42,7 +43,9 @@ class SimRestores:
 
     async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
         async with self._calls.read("contents", snapshot) as world:
-            return restores.summarize_snapshot(self._get_saved_indices(world, repository, snapshot))
+            contents = restores.summarize_snapshot(self._get_saved_indices(world, repository, snapshot))
+            state = self._others().get(repository, world).saved_states.get(snapshot)
+            return replace(contents, temporary_settings=state.temporary_settings) if state else contents
 
     async def list_names(self) -> Mapping[str, NameKind]:
         async with self._calls.read("names") as world:

@@ -20,7 +20,7 @@ from shardlift.model.snapshot import RunningSnapshot
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.verification import describe_unshared_storage
 from shardlift.simulator import global_state, movement
-from shardlift.simulator.entities import MIB, SimIndex, SimNode, SimSnapshotIndex
+from shardlift.simulator.entities import MIB, GlobalState, SimIndex, SimNode, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
 REPOSITORY = ObservedRepository(backups.REPOSITORY)
@@ -32,7 +32,9 @@ _SERVER_ERROR = 500
 _CONCURRENT = 503
 
 
-def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
+def start_snapshot(
+    cluster: SimClusterState, name: str, indices: str, *, may_be_empty: bool = False, temporary_settings: str = ""
+) -> None:
     """Start an incremental snapshot, which skips data that an earlier snapshot contains."""
     if cluster.repository_read_only:
         raise EngineError("repository_exception: cannot create snapshot in a readonly repository", status=_SERVER_ERROR)
@@ -56,6 +58,7 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
         )
         for index in chosen
     }
+    cluster.saved_states[name] = GlobalState(temporary_settings=temporary_settings)
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.is_data_node for node in cluster.nodes.values())
     seconds = max(size_bytes / _BYTES_PER_S / max(data_nodes, 1), _DURATION_MIN_S)
@@ -258,7 +261,8 @@ def _finish_snapshot(cluster: SimClusterState, name: str, at_ms: int) -> str:
     if running is None or running.state is not SnapshotState.RUNNING:
         return ""  # The snapshot was deleted.
     missing = [group[0] for group in cluster.snapshotting if cluster.find_primary(group) is None]
-    cluster.saved_states[name], surroundings = global_state.capture(cluster), cluster.surroundings
+    record, surroundings = cluster.saved_states.get(name, GlobalState()).temporary_settings, cluster.surroundings
+    cluster.saved_states[name] = replace(global_state.capture(cluster), temporary_settings=record)
     for index, saved in cluster.saved_indices.get(name, {}).items():
         saved.complete = index not in missing
         saved.step, saved.failed_step = surroundings.steps.get(index), surroundings.failed_steps.get(index)

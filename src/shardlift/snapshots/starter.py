@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 
 import structlog
@@ -23,6 +24,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
+    ClusterSettings,
     ObservedSnapshot,
     Snapshot,
     SnapshotState,
@@ -39,6 +41,7 @@ from shardlift.snapshots.disk_watch import SnapshotDiskWatch
 from shardlift.snapshots.leftovers import explain_vanished_snapshot
 from shardlift.snapshots.listing import SnapshotLister
 from shardlift.snapshots.origin import read_origin
+from shardlift.snapshots.original_settings import compute_original_settings, describe_temporary_settings
 from shardlift.snapshots.repository import (
     add_repository,
     fetch_repository_location,
@@ -122,13 +125,15 @@ class SnapshotStarter:
         watch.require_room(order.indices)
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self.snapshot_store.write_note(cluster.id, name, order.note, names)
-        await self._save_objects(cluster, engine, name, listed)
+        settings = await engine.fetch_settings()
+        original = compute_original_settings(settings, await journal.list_unrestored_changes(), cluster.id)
+        await self._save_objects(cluster, engine, name, listed, original)
         if order.indices and not order.is_safeguard:  # that has exact names
             existing = (name for name, kind in (await engine.restores.list_names()).items() if kind is NameKind.INDEX)
             order = replace(order, indices=add_rebuilt_indices(order.indices, existing))
         if before_sending is not None:
             await before_sending()
-        await _send_order(cluster, changes, order)
+        await _send_order(cluster, changes, order, describe_temporary_settings(settings, original))
         started = (await engine.fetch_snapshots(repository, [name])).get(name)
         if started is None:
             cause = await explain_vanished_snapshot(engine, name)
@@ -158,13 +163,19 @@ class SnapshotStarter:
         return (ALL_OBJECTS,)
 
     async def _save_objects(
-        self, cluster: Cluster, engine: Engine, name: str, others: Sequence[ObservedSnapshot]
+        self,
+        cluster: Cluster,
+        engine: Engine,
+        name: str,
+        others: Sequence[ObservedSnapshot],
+        settings: ClusterSettings | None,
     ) -> None:
         """Save the cluster's objects before the snapshot starts, so under its name: it has no UUID yet."""
         key = _format_pending_key(cluster, name)
         await self.objects.delete(cluster.project_id, key)
         if (objects := await _read_objects(cluster, engine)) is None:
             return
+        objects = replace(objects, settings=settings)
         try:
             await self.objects.save(cluster, key, objects, self.clock.now(), {other.uuid for other in others})
         except (EncryptionError, UsageError) as error:
@@ -199,14 +210,13 @@ def _format_pending_key(cluster: Cluster, name: str) -> str:
     return f"{cluster.id}/{name}"
 
 
-async def _send_order(cluster: Cluster, changes: ChangeSender, order: SnapshotOrder) -> None:
+async def _send_order(cluster: Cluster, changes: ChangeSender, order: SnapshotOrder, temporary_settings: str) -> None:
     engine, repository, name, indices = changes.engine, order.repository, order.name, order.indices
     result = SnapshotResult(repository, name, exists=True)
     change = ClusterChange(format_snapshot_subject(name), f"start the snapshot {name}", result)
+    take = partial(engine.take_snapshot, partial=order.partial, temporary_settings=temporary_settings)
     try:
-        await changes.send(
-            change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=order.partial)
-        )
+        await changes.send(change, lambda: take(repository, name, indices or "*"))
     except UnknownOutcomeError as error:
         error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
         raise

@@ -70,6 +70,7 @@ def _decode(text: str) -> RestoreRecord:
     report = replace(
         record.report,
         missing=tuple(replace(entry, remedy=to_remedy(entry.remedy)) for entry in record.report.missing),
+        differences=tuple(replace(entry, remedy=to_remedy(entry.remedy)) for entry in record.report.differences),
         suspended=tuple(replace(entry, resume=to_remedy(entry.resume)) for entry in record.report.suspended),
         warnings=tuple(map(to_remedy, record.report.warnings)),
     )

@@ -1,6 +1,6 @@
 """Summaries of snapshot restores, shared by the CLI and the web UI."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,6 +17,8 @@ _NOT_OBJECTS = (
     "backing_index",
     "allocation_filter",
     "dependency_check",
+    "policy_repository",
+    "setting",
 )
 _NO_ROLLOVER = " It is a write index, so its series no longer rolls over."
 
@@ -91,6 +93,12 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
             else f"Missing {format_object_names(missing)}"
         )
         yield f"{subject}: {missing[0]['reason']}", remedy
+    differences: dict[tuple[str, str], list[Mapping[str, str]]] = {}
+    for obj in report.get("differences", ()):
+        differences.setdefault((obj["reason"], obj["remedy"]), []).append(obj)
+    for (reason, remedy), differing in differences.items():
+        subject = format_object_names(differing, ", ".join)  # all of them, because nothing else lists them
+        yield f"{subject[0].upper()}{subject[1:]}: {reason}.", remedy
     for obj in report.get("suspended", ()):
         outcome = "would have deleted within a day"
         if conditions := obj.get("conditions"):
@@ -113,9 +121,11 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
         yield warning[0].upper() + warning[1:], ""
 
 
-def format_object_names(objects: Iterable[Mapping[str, Any]]) -> str:
+def format_object_names(
+    objects: Iterable[Mapping[str, Any]], join: Callable[[Sequence[str]], str] = format_names
+) -> str:
     """Format object names grouped by kind, such as "ingest pipeline a, b; alias c"."""
     kinds: dict[str, list[str]] = {}
     for obj in objects:
         kinds.setdefault(obj["kind"], []).append(quote_name(obj["name"]))
-    return "; ".join(f"{format_object_kind(kind)} {format_names(names)}" for kind, names in kinds.items())
+    return "; ".join(f"{format_object_kind(kind)} {join(names)}" for kind, names in kinds.items())

@@ -11,9 +11,12 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import Strategy, SubStep, Task, TaskStatus
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.requests import RestartRequest
+from shardlift.model.restore import NO_INDICES
 from shardlift.simulator import membership
 from shardlift.store import schema, tables
 from tests.support.api.lab_views import ClusterViews, views
+from tests.support.clusters.rebuilt import restore
+from tests.support.clusters.restores import take_snapshot
 from tests.support.clusters.worlds import OLD, SimulationLab, open_lab, trigger_once
 from tests.support.databases.old_schema import downgrade_database
 from tests.support.tasks.canaries import (
@@ -285,3 +288,11 @@ async def test_abort_keeps_a_canary_that_was_approved_while_its_task_failed(lab)
     await lab.service.approve(task.id, force=True)
     await lab.run_tasks()
     assert not is_canary_excluded(lab, task.total[0])
+
+
+async def test_global_state_is_refused_while_a_canary_is_held(lab: SimulationLab) -> None:
+    ended = await hold_canary(lab)
+    await take_snapshot(lab)
+    with pytest.raises(RefusedError, match="exclusion"):
+        await restore(lab, NO_INDICES, global_state=True)
+    assert is_canary_excluded(lab, ended.total[0])

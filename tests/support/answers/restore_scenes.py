@@ -245,7 +245,10 @@ async def scene_objects(stage: SceneContext) -> None:
         await objects.create(
             kind, "own", build_creation_body(kind, saved.get_definitions(kind)["own"], typeless=typeless)
         )
-    twice = await _catch_engine_error(objects.create(ObjectKind.LEGACY_TEMPLATE, "own", {"index_patterns": ["other"]}))
+    legacy = ObjectKind.LEGACY_TEMPLATE
+    twice = await _catch_engine_error(objects.create(legacy, "own", {"index_patterns": ["other"]}))
+    original = build_creation_body(legacy, saved.get_definitions(legacy)["own"], typeless=typeless)
+    await objects.create(legacy, "own", original, overwrite=True)
     await objects.update_aliases([{"add": {"index": "logs-000002", "alias": "some", **cheap}}])
     reread = await objects.read(facts.engine)
     await _delete_test_objects(stage, [*bodies])
@@ -281,7 +284,7 @@ async def scene_replacing_restore(stage: SceneContext) -> None:
     await stage.create_index("books", {}, pages=1)
     await _take_snapshot(stage)
     for name, indices in (("safety", "books"), ("unused", "b*")):
-        await engine.take_snapshot("own", name, indices, partial=name == "safety")
+        await engine.take_snapshot("own", name, indices, partial=name == "safety", temporary_settings="{}")
         await stage.wait_until(f"_snapshot/own/{name}", lambda response: response["snapshots"][0]["state"] == "SUCCESS")
         await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     await engine.delete_snapshot("own", "unused")
@@ -299,5 +302,6 @@ async def scene_replacing_restore(stage: SceneContext) -> None:
     await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
 
     assert ("books" in contents.indices, contents.failures, contents.global_state) == (True, (), True)
+    assert contents.temporary_settings == ("{}" if stage.facts.is_at_least("7.3.0") else "")
     assert kinds == [NameKind.CLOSED, NameKind.INDEX, NameKind.CLOSED]
     assert (await engine.restores.list_names())["books"] is NameKind.INDEX

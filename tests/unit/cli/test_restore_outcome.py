@@ -23,7 +23,14 @@ def test_restore_undo_command_selects_only_indices_in_safety_snapshot(
 ) -> None:
     restore = {"cluster": "shop", "snapshot": "nightly", "total_bytes": None, "left_out": [], "aliases": False}
     restore |= {"indices": {name: name for name in replaced}, "replaced": replaced, "unsaved": unsaved}
-    restore |= {"global_state": False, "feature_states": [], "created": [], "missing": [], "not_needed": []}
+    restore |= {
+        "global_state": False,
+        "feature_states": [],
+        "created": [],
+        "overwritten": [],
+        "missing": [],
+        "not_needed": [],
+    }
     failed = [IndexRestore(name, "nightly", shards=1, left=1, failed=1) for name in replaced]
     print_restore_result(restore | {"safety_snapshot": "safety"}, summarize_restore("nightly", "shop", failed))
     assert [line.strip() for line in capsys.readouterr().out.splitlines() if "--replace" in line] == commands

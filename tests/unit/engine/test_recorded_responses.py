@@ -147,7 +147,6 @@ FIELDS = {
     ),
     **dict.fromkeys(("retry_info", "start_time", "step_status"), "ManagedIndexMetaData of ISM; the same test"),
     **dict.fromkeys(("lifecycle", "data_retention"), "DataStream, DataStreamLifecycle"),
-    "data_stream_aliases": "DataStreamMetadata",
     "failed_indices": "ISMStatusResponse",
     "reindex_required": "IndexDeprecationChecker",
     **dict.fromkeys(

@@ -12,7 +12,7 @@ from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import parse_cluster_objects, parse_sm_policies
 from shardlift.engine.restores import RestRestores
 from shardlift.errors import EngineError
-from shardlift.model import ClusterSettings
+from shardlift.model import ClusterSettings, ObservedRepository
 from shardlift.model.cluster_objects import (
     FUTURE_DATE,
     ILM_POLICY,
@@ -177,23 +177,44 @@ async def test_policy_is_not_created_if_it_would_delete_an_index_that_was_not_re
 SM_POLICY = {"creation": {"schedule": {}}, "snapshot_config": {"repository": "backups"}, "enabled": True}
 
 
+def make_engine_with_repository(after: ClusterObjects, *, read_only: bool) -> SimpleNamespace:
+    """The target has no objects at first, and an empty repository if that is writable."""
+    engine = make_engine(ClusterObjects())
+    engine.objects.read.side_effect = [ClusterObjects(), after]
+    definition = {"type": "fs", "settings": {"location": "/backups", "readonly": read_only}}
+    engine.list_repositories = AsyncMock(return_value=[ObservedRepository("backups", read_only)])
+    engine.fetch_repository_definitions = AsyncMock(return_value={"backups": definition})
+    engine.list_snapshots = AsyncMock(return_value=[])
+    return engine
+
+
 @pytest.mark.parametrize("is_foreign", [False, True])
 async def test_snapshot_management_policy_is_enabled_only_in_its_own_cluster(is_foreign: bool) -> None:
     listed = {"policies": [{"sm_policy": SM_POLICY | {"name": "daily", "enabled_time": 1, "schedule": {}}}]}
-    engine = make_engine(ClusterObjects())
+    created = SM_POLICY | {"enabled": not is_foreign}
+    engine = make_engine_with_repository(ClusterObjects({ObjectKind.SM_POLICY: {"daily": created}}), read_only=False)
     saved = ClusterObjects({ObjectKind.SM_POLICY: parse_sm_policies(listed)})
     report = await run_finisher(engine, saved, everything=True, is_foreign=is_foreign)
-    engine.objects.create.assert_awaited_once_with(
-        ObjectKind.SM_POLICY, "daily", SM_POLICY | {"enabled": not is_foreign}
-    )
+    engine.objects.create.assert_awaited_once_with(ObjectKind.SM_POLICY, "daily", created, overwrite=False)
     assert report.commands == ("POST _plugins/_sm/policies/daily/_start",) * is_foreign
 
 
-@pytest.mark.parametrize("is_foreign", [False, True])
-async def test_slm_policy_is_created_only_in_its_own_cluster(is_foreign: bool) -> None:
-    state = {"metadata": {"snapshot_lifecycle": {"policies": {"daily": {"policy": {"repository": "backups"}}}}}}
+async def test_snapshot_management_policy_is_not_started_in_the_originals_repository() -> None:
+    after = ClusterObjects({ObjectKind.SM_POLICY: {"daily": SM_POLICY | {"enabled": False}}})
+    saved = ClusterObjects({ObjectKind.SM_POLICY: {"daily": SM_POLICY}})
     report = await run_finisher(
-        make_engine(ClusterObjects()), parse_cluster_objects(state), everything=True, is_foreign=is_foreign
+        make_engine_with_repository(after, read_only=True), saved, everything=True, is_foreign=True
     )
-    assert [entry.name for entry in report.created] == ["daily"] * (not is_foreign)
-    assert report.commands == ('PUT _slm/policy/daily {"repository": "backups"}',) * is_foreign
+    assert [" ".join(printed.split()[:2]) for printed in report.commands] == [
+        f"PUT _snapshot/{CLUSTER.name}-backups",
+        "DELETE _plugins/_sm/policies/daily",
+        "POST _plugins/_sm/policies/daily",
+    ]
+
+
+async def test_slm_policy_is_created_unchanged_in_its_own_cluster() -> None:
+    state = {"metadata": {"snapshot_lifecycle": {"policies": {"daily": {"policy": {"repository": "backups"}}}}}}
+    engine = make_engine(ClusterObjects())
+    await run_finisher(engine, parse_cluster_objects(state), everything=True)
+    body = {"repository": "backups"}
+    engine.objects.create.assert_awaited_once_with(ObjectKind.SLM_POLICY, "daily", body, overwrite=False)

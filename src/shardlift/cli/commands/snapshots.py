@@ -228,7 +228,7 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
 def _post_confirmed_restore(
     client: NativeApiClient, path: _RestorePath, body: Document, target: str
 ) -> api.BegunDocument:
-    print_notice("taking a safety snapshot of what is still readable")
+    print_notice("starting the restore, which waits for its safety snapshot if it takes one")
     try:
         return client.post(*path, body=body | {"confirm": target})
     except KeyboardInterrupt:

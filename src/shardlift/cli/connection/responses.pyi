@@ -548,6 +548,8 @@ class BegunDocument(TypedDict):
     unsaved: list[str]
     created: list[ObjectDocument]
     missing: list[MissingDocument]
+    overwritten: list[ObjectDocument]
+    differences: list[MissingDocument]
     not_needed: list[ObjectDocument]
     suspended: list[SuspensionDocument]
     unmanaged: list[UnmanagedIndexDocument]

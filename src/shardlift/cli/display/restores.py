@@ -141,6 +141,8 @@ def _build_headline(started: api.BegunDocument, summary: RestoreSummary | None) 
     sentence = summary.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
     if summary.state == "ok" and (missing := started["missing"]):
         return "warn", f"{sentence} Action required: {pluralize(len(missing), 'problem')} below."
+    if summary.state == "ok" and started["differences"]:
+        return "warn", f"{sentence} It differs from the original cluster, as listed below."
     return summary.state, sentence
 
 
@@ -168,6 +170,7 @@ def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
         "Size": "" if size_bytes is None or not indices else f"{format_size(size_bytes)}, without replicas",
         "Aliases": _describe_aliases(started) if indices else "",
         "Created": format_object_names(started["created"]),
+        "Built-in edits": format_object_names(started["overwritten"]),
         "Replaced": format_names(replaced),
         "Safety snapshot": started["safety_snapshot"] or ("none" if replaced else ""),
         "Skipped": f"{format_names([*map(quote_name, left_out)])} (system indices)" if left_out else "",

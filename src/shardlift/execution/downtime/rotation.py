@@ -4,6 +4,7 @@ A repository keeps its name, so SLM, SM and Shardlift's own schedule need no cha
 locked, which means that it is registered as read-only.
 """
 
+from shardlift.model.repository_definitions import make_read_only, make_writable, move_to_subdirectory, supports_subdirectories
 import posixpath
 from dataclasses import dataclass, field
 
@@ -23,7 +24,6 @@ from shardlift.model.abandoned_history import (
 from shardlift.model.repository_probe import is_read_only
 from shardlift.store.rollback_journal import RollbackJournal
 
-_PATH_SETTING = {"fs": "location", "hdfs": "path", "s3": "base_path", "gcs": "base_path", "azure": "base_path"}
 _RUNNING = "a snapshot is running"
 
 
@@ -76,7 +76,7 @@ class RepositoryRotator:
         for name in affected:
             await self._rotate_or_lock(undo_log, history, name, definitions[name])
         for name in self.unrotated.keys() - affected.keys():  # it was locked because it could not be read
-            if not await undo_log.reregister_repositories({name: _make_writable(definitions[name])}):
+            if not await undo_log.reregister_repositories({name: make_writable(definitions[name])}):
                 del self.unrotated[name]
         await self._record(history)
 
@@ -91,7 +91,7 @@ class RepositoryRotator:
             return
         self.unrotated[name] = UnrotatedRepository(name, reason, is_locked=True)
         await self._record(history)
-        await undo_log.reregister_repositories({name: _make_read_only(old)})
+        await undo_log.reregister_repositories({name: make_read_only(old)})
         if not is_read_only((await self.engine.fetch_repository_definitions()).get(name, {})):
             self.unrotated[name] = UnrotatedRepository(name, reason)
 
@@ -106,17 +106,15 @@ class RepositoryRotator:
             problem = error.message
         if names := format_names([quote_name(mount.index) for mount in mounts]):
             raise _UnchangeableError(problem or f"searchable snapshots are mounted from it: {names}")
-        if definition["type"] not in _PATH_SETTING:
+        if not supports_subdirectories(definition):
             return f"the type {quote_name(definition['type'])} is not supported"
         return problem
 
     async def _rotate(self, undo_log: UndoLog, history: AbandonedHistory, name: str, old: Definition) -> str:
         """Point the repository at a new subdirectory. Return why that has failed, or an empty string."""
-        key, archive = _PATH_SETTING[str(old["type"])], name + history.archive_suffix
-        new = _make_writable(old)
-        new["settings"][key] = posixpath.join(new["settings"].get(key, ""), history.directory)
+        new, archive = move_to_subdirectory(old, history.directory), name + history.archive_suffix
         try:
-            await undo_log.changes.reregister_repository(archive, _make_read_only(old))
+            await undo_log.changes.reregister_repository(archive, make_read_only(old))
         except ProbeError as error:
             raise _UnchangeableError(error.message) from None
         except EngineError as error:
@@ -132,12 +130,3 @@ class RepositoryRotator:
 
     async def _record(self, history: AbandonedHistory) -> None:
         await self.journal.record_unrotated(history.task_id, self.unrotated.values())
-
-
-def _make_read_only(definition: Definition) -> Definition:
-    return {**definition, "settings": {**definition.get("settings", {}), "readonly": "true"}}
-
-
-def _make_writable(definition: Definition) -> Definition:
-    settings = {key: value for key, value in definition.get("settings", {}).items() if key != "readonly"}
-    return {**definition, "settings": settings}

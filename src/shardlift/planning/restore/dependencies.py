@@ -40,13 +40,13 @@ class Dependency:
 
 
 def find_missing_dependencies(
-    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects
+    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects, objects: Iterable[Key] = ()
 ) -> list[Dependency]:
     """Return the direct and transitive dependencies of restored indices and data streams that the target lacks.
 
-    `restored` maps old names to new ones.
+    `restored` maps old names to new ones. `objects` are needed in any case.
     """
-    todo = [*_iter_index_dependencies(restored, saved, target)]
+    todo = [*_iter_index_dependencies(restored, saved, target), *(Dependency(*key, "") for key in objects)]
     dependencies: dict[Key, Dependency] = {}
     for dependency in todo:  # the list grows during iteration
         if dependency.key not in dependencies:
@@ -142,6 +142,11 @@ def flatten_dict(settings: Body, prefix: str = "") -> Iterator[tuple[str, object
 def _iter_object_dependencies(kind: ObjectKind, name: str, body: Body) -> Iterator[Dependency]:
     if kind in _PIPELINES:
         yield from iter_object_references(body, name)
+        return
+    if kind is ObjectKind.ILM_POLICY:
+        actions = (phase.get("actions", {}) for phase in body.get("policy", {}).get("phases", {}).values())
+        awaited = (own["wait_for_snapshot"]["policy"] for own in actions if "wait_for_snapshot" in own)
+        yield from (Dependency(ObjectKind.SLM_POLICY, policy, name) for policy in awaited)
         return
     yield from _iter_setting_dependencies(body.get("template", body).get("settings", {}), name)
     ignored = body.get("ignore_missing_component_templates", ())

@@ -7,6 +7,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import ObservedIndex
+from shardlift.model.cluster_origin import SecurityKind
 from shardlift.model.restore import DETACHED, RestoreReport
 from shardlift.model.restore_record import RestoreRecord
 
@@ -29,8 +30,11 @@ def describe_interruption(
     if closed := sorted(name for name in restored.values() if existing[name].closed):
         example = format_open_request(closed[:1])
         yield advise("Shardlift has left {} closed. To open such an index, send {}", _format_indices(closed), example)
+    if SecurityKind.from_indices(restored.values()) is SecurityKind.PLUGIN:
+        flush = request("DELETE _plugins/_security/api/cache")
+        yield advise("if the restored users cannot log in, send {}", flush)
     if record.safety_snapshot and record.identities.keys() & {*restored.values()}:
-        yield f"the replaced data is in the safety snapshot {record.safety_snapshot}"
+        yield f"the replaced data was saved in the safety snapshot {record.safety_snapshot}"
 
 
 def add_recovered_results(
@@ -53,6 +57,7 @@ def add_recovered_results(
     return replace(
         report,
         missing=tuple({(entry.kind, entry.name): entry for entry in (*missing, *report.missing)}.values()),
+        differences=report.differences or (recovered.differences if is_current else ()),
         warnings=tuple(dict.fromkeys((*recovered.warnings, *report.warnings))),
         dropped_filters=(*recovered.dropped_filters, *report.dropped_filters),
     )

@@ -13,6 +13,7 @@ from shardlift.model.cluster_objects import (
     ClusterObjects,
     IndexLinks,
     ObjectKind,
+    PolicyStep,
 )
 from shardlift.model.lifecycle import parse_ms
 from shardlift.planning.lifecycle_dates import awaits_rollover, predict_deletion_ms
@@ -21,6 +22,9 @@ STREAM_LIFECYCLE = "data stream lifecycle"
 """The name that stands for a data stream's own retention, in place of a policy."""
 
 _GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
+_RESTING_ACTIONS = frozenset({"init", "complete", "completed"})
+_POLLED_STEPS = ("check-", "wait-for-", "branch-")
+_HARMLESS_ACTIONS = frozenset({"allocate", "forcemerge", "migrate", "readonly", "rollover", "set_priority", "unfollow"})
 _DEFAULT_RETENTION = "data_streams.lifecycle.retention.default"
 _MAX_RETENTION = "data_streams.lifecycle.retention.max"
 
@@ -91,6 +95,25 @@ def list_indices_without_step(restored: Iterable[str], saved: ClusterObjects, ta
         for name in restored
         if (index := target.indices.get(name)) and not index.policy_step and index.settings.get(ILM_POLICY) in policies
     ]
+
+
+def find_interrupted_steps(names: Iterable[str], objects: ClusterObjects) -> dict[str, PolicyStep]:
+    """Return the steps in which the snapshot may have caught an ILM action.
+
+    ILM starts a step that sends a request only when an index enters it, or after a master election. A restored index
+    is already in its step, and would stay there. Source: `IndexLifecycleRunner.maybeRunAsyncAction`.
+    """
+    return {
+        name: step
+        for name in names
+        if (step := objects.indices[name].policy_step) and step.action not in _RESTING_ACTIONS
+        if not (step.has_failed or step.name.startswith(_POLLED_STEPS))
+    }
+
+
+def is_harmless_to_repeat(step: PolicyStep) -> bool:
+    """Other actions, such as a shrink, delete the index in favor of one that may not have been restored."""
+    return step.action in _HARMLESS_ACTIONS
 
 
 def _is_being_deleted(index: IndexLinks) -> bool:

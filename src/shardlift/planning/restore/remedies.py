@@ -7,7 +7,7 @@ from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
 from shardlift.model.analysis_files import list_analysis_files
-from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind, PolicyStep
 from shardlift.model.rebuilt_names import IndexNames
 from shardlift.model.restore import DETACHED, MissingDependency, SnapshotContents
 from shardlift.planning.restore.dependencies import Dependency
@@ -70,21 +70,15 @@ def explain_endangered_indices(indices: Sequence[str], resume: str) -> tuple[str
     return reason, advise("detach it from each index that must stay, as with {}, then run `{}`", removal, resume)
 
 
-def warn_about_disabled_schedule(name: str) -> str:
+def warn_about_interrupted_step(index: str, step: PolicyStep, cause: str = "") -> str:
+    position = {"phase": step.phase, "action": step.action, "name": step.name}
     return advise(
-        "the snapshot management policy {} is disabled, because it could write to a different cluster's repository, "
-        "and delete its snapshots. Check its repository, then send {}",
-        quote_name(name),
-        request("POST _plugins/_sm/policies/{}/_start", name),
-    )
-
-
-def warn_about_skipped_schedule(name: str, body: Body) -> str:
-    return advise(
-        "the SLM policy {} was not created, because it could write to a different cluster's repository, and delete "
-        "its snapshots. Check its repository, then send {}",
-        quote_name(name),
-        request("PUT _slm/policy/{}", name, body=dict(body)),
+        "{} was in the ILM action {}, and may stay there until the next master election{}. If it does not advance "
+        "once its shards have started, send {}",
+        quote_name(index),
+        quote_name(step.action),
+        cause and f" ({cause})",
+        request("POST _ilm/move/{}", index, body={"current_step": position, "next_step": position}),
     )
 
 

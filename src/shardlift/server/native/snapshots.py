@@ -126,6 +126,12 @@ class BegunDocument(Document):
         "report.created", "Objects that were missing in the target, and were created"
     )
     missing: list[MissingDocument] = make_nested_field("report.missing", "What the application may still be missing")
+    overwritten: list[ObjectDocument] = make_nested_field(
+        "report.overwritten", "Built-in objects of a new cluster that it gave the original cluster's definition"
+    )
+    differences: list[MissingDocument] = make_nested_field(
+        "report.differences", "Settings, objects and feature states that differ from the original cluster"
+    )
     not_needed: list[ObjectDocument] = make_nested_field(
         "report.not_needed", "Saved objects that these indices do not need"
     )

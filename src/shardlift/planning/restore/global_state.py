@@ -1,0 +1,60 @@
+"""The settings that a restored global state must lose, because a task had set them when the snapshot was taken."""
+
+from collections.abc import Collection, Mapping
+
+from shardlift.model import ALLOCATION_ENABLE, BALANCE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, ClusterSettings
+from shardlift.model.claim import CLAIM_PREFIX
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.restore import SnapshotContents
+from shardlift.model.restore_record import GlobalStateCorrection
+from shardlift.model.temporary_settings import decode_temporary_settings
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.restore.writing_policies import list_used_repositories
+
+_TASK_SETTINGS = (EXCLUDE_NAME, EXCLUDE_ID, ALLOCATION_ENABLE, REBALANCE, RECOVERIES, RECOVERY_LIMIT, BALANCE)
+"""What a task may have changed, for a snapshot that has a claim but no record, such as one by SLM."""
+
+
+def plan_correction(
+    contents: SnapshotContents, saved: ClusterObjects | None, settings: ClusterSettings, objects: ClusterObjects
+) -> GlobalStateCorrection:
+    """Plan the correction from the target's settings and objects before the restore."""
+    original = saved and saved.settings
+    known = (original or settings).persistent
+    return GlobalStateCorrection(
+        temporary=decode_temporary_settings(contents.temporary_settings),
+        fallback={key: known[key] for key in _TASK_SETTINGS if key in known},
+        is_guess=original is None,
+        claims={key: value for key, value in settings.persistent.items() if key.startswith(CLAIM_PREFIX)},
+        used_repositories=list_used_repositories(objects),
+    )
+
+
+def list_setting_changes(
+    correction: GlobalStateCorrection, persistent: Mapping[str, str], in_use: Collection[str]
+) -> dict[str, str | None]:
+    """Return the changes in their order. The claims come last, because they show that the others are not done yet.
+
+    `in_use`: the settings that a task of the target has changed since, which are left alone.
+    """
+    claims = [key for key in persistent if key.startswith(CLAIM_PREFIX) and key not in {*correction.claims, *in_use}]
+    wanted: dict[str, str | None] = {}
+    if correction.temporary is not None:
+        wanted |= {key: old for key, (ours, old) in correction.temporary.items() if persistent.get(key) == ours}
+    elif claims:
+        wanted |= {key: correction.fallback.get(key) for key in _TASK_SETTINGS}
+    wanted |= {**correction.claims, **dict.fromkeys(claims)}
+    return {key: value for key, value in wanted.items() if value != persistent.get(key) and key not in in_use}
+
+
+def warn_about_guesses(
+    correction: GlobalStateCorrection, persistent: Mapping[str, str], changed: Collection[str]
+) -> list[str]:
+    """Return a warning that names the values that were dropped although they may have been the operator's."""
+    dropped = [f"{key}={persistent[key]}" for key in changed if key in _TASK_SETTINGS and key in persistent]
+    if not (dropped and correction.temporary is None and correction.is_guess):
+        return []
+    return [
+        "the snapshot was taken during a Shardlift task, and does not show which settings were temporary. "
+        f"These were not restored, so set any that were yours: {', '.join(dropped)}"
+    ]

@@ -1,0 +1,118 @@
+"""The policies that write to snapshot repositories. After a restore, none may write to the original cluster's."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise, join_remedies
+from shardlift.model import Cluster
+from shardlift.model.abandoned_history import Definition
+from shardlift.model.cluster_objects import LIFECYCLE_POLICIES, SNAPSHOT_POLICIES, Body, ClusterObjects, ObjectKind
+from shardlift.model.paused_schedules import is_paused, pause_schedule, resume_schedule
+from shardlift.model.repository_definitions import make_read_only, move_to_subdirectory, supports_subdirectories
+from shardlift.model.repository_probe import is_read_only
+from shardlift.model.restore import MissingDependency
+from shardlift.planning.restore.dependencies import Key
+
+_OFF = "backups are off, because the policy could write to the original cluster's repository, and delete its snapshots"
+
+
+@dataclass(frozen=True, slots=True)
+class TargetRepositories:
+    """The repositories of a restore's target. `own` has the writable ones that are known not to be another cluster's.
+
+    The definitions have no secrets, because they are printed.
+    """
+
+    definitions: Mapping[str, Definition]
+    own: tuple[str, ...]
+
+    def list_endangered(self, kind: ObjectKind, policy: Body) -> list[str]:
+        """Return the repositories to which a policy could write, although they may be another cluster's."""
+        names = {*iter_repositories(kind, policy)}.intersection(self.definitions).difference(self.own)
+        return sorted(name for name in names if not is_read_only(self.definitions[name]))
+
+    def turn_off(self, kind: ObjectKind, policy: Body) -> Body:
+        """Return a snapshot policy that does nothing. ILM can still refer to it."""
+        if kind is ObjectKind.SM_POLICY:
+            return {**policy, "enabled": False}
+        repository = resume_schedule(policy)["repository"]
+        is_registered = repository in self.definitions
+        return pause_schedule(policy, repository if is_registered else min(self.definitions, default=repository))
+
+    def explain_danger(self, endangered: Sequence[str]) -> tuple[str, str]:
+        """Return why a lifecycle policy must not run, and the requests that remove the danger."""
+        requests = (request("PUT _snapshot/{}", name, body=make_read_only(self.definitions[name])) for name in endangered)
+        reason = f"it writes to the repository {format_names([*map(quote_name, endangered)])}, which may be "
+        return reason + "the original cluster's", "make that read-only with " + join_remedies(" and ", requests)
+
+
+def is_turned_off(kind: ObjectKind, policy: Body) -> bool:
+    return is_paused(policy) if kind is ObjectKind.SLM_POLICY else not policy.get("enabled", True)
+
+
+def iter_repositories(kind: ObjectKind, policy: Body) -> Iterator[str]:
+    """Yield the repositories that a policy names."""
+    if kind is ObjectKind.SLM_POLICY:
+        yield resume_schedule(policy)["repository"]
+    elif kind is ObjectKind.SM_POLICY:
+        yield policy["snapshot_config"]["repository"]
+    elif kind is ObjectKind.ILM_POLICY:
+        actions = (phase.get("actions", {}) for phase in policy["policy"].get("phases", {}).values())
+        yield from (own["searchable_snapshot"]["snapshot_repository"] for own in actions if "searchable_snapshot" in own)
+    elif kind is ObjectKind.ISM_POLICY:
+        actions = (action for state in policy["policy"].get("states", ()) for action in state.get("actions", ()))
+        yield from (action["snapshot"]["repository"] for action in actions if "snapshot" in action)
+
+
+def list_used_repositories(objects: ClusterObjects) -> frozenset[str]:
+    """Return the repositories to which the cluster's running policies write."""
+    return frozenset(
+        repository
+        for kind in (*SNAPSHOT_POLICIES, *LIFECYCLE_POLICIES)
+        for policy in objects.get_definitions(kind).values()
+        if not is_turned_off(kind, policy)
+        for repository in iter_repositories(kind, policy)
+    )
+
+
+def find_stopped_backups(saved: ClusterObjects, current: ClusterObjects) -> dict[Key, Body]:
+    """Return the snapshot policies that are off in the target, but ran in the original cluster."""
+    ran = {name for name, policy in saved.get_definitions(ObjectKind.SM_POLICY).items() if policy.get("enabled")}
+    return {
+        (kind, name): policy
+        for kind in SNAPSHOT_POLICIES
+        for name, policy in current.get_definitions(kind).items()
+        if is_turned_off(kind, policy) and (kind is ObjectKind.SLM_POLICY or name in ran)
+    }
+
+
+def report_stopped_backups(
+    policies: Mapping[Key, Body], repositories: TargetRepositories, target: Cluster
+) -> list[MissingDependency]:
+    """Return an entry for each policy. They share the requests that resume all of them, in the target's own storage."""
+    steps = []
+    used = [name for (kind, _), policy in policies.items() for name in iter_repositories(kind, policy)]
+    own = next(iter(repositories.own), f"{target.name}-backups")
+    if not repositories.own:
+        registered = filter(None, map(repositories.definitions.get, (*used, *repositories.definitions)))
+        model = next(filter(supports_subdirectories, registered), {"type": "fs", "settings": {}})
+        definition = move_to_subdirectory(model, f"restored-{target.id[:8]}")
+        steps.append(request("PUT _snapshot/{}", own, body=definition))
+    for (kind, name), policy in policies.items():
+        (repository,) = iter_repositories(kind, policy)
+        steps += _format_resumption(kind, name, policy, repository if repository in repositories.own else own)
+    where = "" if repositories.own else " in a separate directory, or any other storage that only this cluster writes to"
+    remedy = advise("to turn backups on{}, send {}", where, join_remedies(", then ", steps))
+    return [MissingDependency(kind, name, _OFF, remedy) for kind, name in policies]
+
+
+def _format_resumption(kind: ObjectKind, name: str, policy: Body, repository: str) -> list[str]:
+    if kind is ObjectKind.SLM_POLICY:
+        return [request("PUT _slm/policy/{}", name, body={**resume_schedule(policy), "repository": repository})]
+    if policy["snapshot_config"]["repository"] == repository:
+        return [request("POST _plugins/_sm/policies/{}/_start", name)]
+    # An update would need the policy's current sequence number.
+    body = {**policy, "enabled": True, "snapshot_config": {**policy["snapshot_config"], "repository": repository}}
+    return [request("DELETE _plugins/_sm/policies/{}", name), request("POST _plugins/_sm/policies/{}", name, body=body)]
