@@ -46,6 +46,8 @@ _AGENT, _COMPOSE = "long/hosts/test_agent.py::", "long/compose/"
 _REBUILD = "long/engines/test_reindexing.py::test_remedies_fix_name_conflict_and_leftover_write_block"
 _SERIES = "long/engines/test_twins.py::test_advice_keeps_an_unusual_series_on_its_names"
 _REAL_ILM = "long/engines/test_lifecycle_calls.py::test_advice_starts_ilm_and_removes_a_policy"
+_STOPPED_ILM = "long/engines/test_lifecycle_calls.py::test_requests_of_status_and_check_let_ilm_work_again"
+_FAILED_BACKUP = "flows/execution/test_policy_health.py::test_printed_requests_make_the_cluster_healthy"
 _FAILED_POLICY = (
     "long/engines/test_busy_log_cluster.py::test_printed_requests_retry_a_failed_policy_and_release_a_pinned_index"
 )
@@ -147,6 +149,12 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "it needs the plugin k-NN, which fits no release of ours"
     ),
     "removed_settings._advise_static_setting_removal": VerifiedRemedy(3),
+    "policies.advise_start": VerifiedRemedy(1, _STOPPED_ILM),
+    "policies.advise_on_missing_policies": VerifiedRemedy(1, _STOPPED_ILM),
+    "policies.advise_slm_start": VerifiedRemedy(1, _FAILED_BACKUP, _SIMULATED),
+    "policies.advise_on_failed_run": VerifiedRemedy(1, _FAILED_BACKUP, _SIMULATED),
+    "policies._format_ism_switch": UnverifiedRemedy(1, _MODULE.format("of ISM")),
+    "policies.advise_sm_start": UnverifiedRemedy(1, _MODULE.format("of snapshot management")),
     "policies.advise_on_pin": VerifiedRemedy(2, _FAILED_POLICY),
     "policies.advise_release": UnverifiedRemedy(4, "it needs ISM, or a real ILM on nodes of two versions"),
     "policies.format_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
