@@ -8,6 +8,7 @@ from shardlift.simulator.world import SimWorld
 
 type Release = tuple[bool, Version]
 
+_FIRST_ELASTICSEARCH_MAJOR = 6
 _FRESH_S = 3600.0
 _TAKEOVER_S = 120.0
 _STOP_DELAY_S = 300.0  # between the last test of a snapshot's age and the step that follows, with slow requests
@@ -19,11 +20,13 @@ class LedgerEntry:
 
     `written_by`: the newest release of the elected master and the nodes with a primary.
     `seen_by`: the same, with the nodes that had a replica.
+    `existing`: the cluster's indices at its start.
     """
 
     started_s: float
     written_by: Release
     seen_by: Release
+    existing: frozenset[str]
 
 
 @dataclass(slots=True)
@@ -41,7 +44,8 @@ class SnapshotLedger:
             copies = [copy for copy in world.copies if copy.node in world.nodes]
             master = [world.nodes[world.elected].release] if world.elected else []
             oldest = min(node.release for node in world.nodes.values())
-            entry = self._entries.setdefault(snapshot.uuid, LedgerEntry(world.now_s, oldest, oldest))
+            first = LedgerEntry(world.now_s, oldest, oldest, frozenset(world.indices))
+            entry = self._entries.setdefault(snapshot.uuid, first)
             for copy in copies:
                 release = world.nodes[str(copy.node)].release
                 entry.written_by = max(entry.written_by, release) if copy.primary else entry.written_by
@@ -62,6 +66,16 @@ class SnapshotLedger:
         if entry is None or entry.written_by > release:
             return None
         return {index for index, saved in self.world.saved_indices[name].items() if saved.complete}
+
+    def list_too_old(self, name: str, release: Release) -> list[str]:
+        """Return the indices in a snapshot that were created more than one major version before the release."""
+        indices = (saved.index for saved in self.world.saved_indices[name].values())
+        oldest = _get_lucene_major(release[1]) - 1
+        return sorted(index.name for index in indices if _get_lucene_major(index.created_on) < oldest)
+
+
+def _get_lucene_major(version: Version) -> int:
+    return version.major + (1 if version.major >= _FIRST_ELASTICSEARCH_MAJOR else 7)
 
 
 @dataclass(slots=True)

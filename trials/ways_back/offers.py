@@ -9,7 +9,7 @@ from shardlift.simulator.world import SimWorld
 from shardlift.summary.data import Summary, WayBack
 from trials.snapshot_ledger import Release, SnapshotLedger
 
-_GAP = re.compile(r"(\d[\d,]{0,8}) ind(?:ex is|ices are) in no snapshot")
+_GAP = re.compile(r"(\d[\d,]{0,8}) ind(?:ex is|ices are) in no snapshot: (\S+?)[,.]")
 _USABLE = "usable snapshot, "
 _BEFORE_REBUILD = "before their rebuild"
 
@@ -68,15 +68,20 @@ class OfferChecker:
         for name in way_back.snapshots:
             if (indices := self.ledger.restore(name, release)) is None:
                 yield f"{name} is offered, but {way_back.version} cannot restore it"
-            restored |= indices or set()
+                return
+            restored |= indices
         if not way_back.snapshots:
             return
+        newest = way_back.snapshots[0]
+        if too_old := self.ledger.list_too_old(newest, release):
+            yield f"{newest} is offered, but {way_back.version} cannot open {too_old[0]}"
+        older = self.ledger.list_complete()[newest].existing  # any other index is a later write
         claimed = int(gap[1].replace(",", "")) if (gap := _GAP.search(way_back.text)) else 0
         if _BEFORE_REBUILD in way_back.text:  # it may also cover the rebuilds of an earlier attempt
-            is_true = len({*renamed} - self.deleted - restored) <= claimed
+            is_true = len(({*renamed} & older) - self.deleted - restored) <= claimed
         else:
-            is_true = len(self._list_needed_indices(release) - restored) == claimed
-        if not is_true:
+            is_true = len((self._list_needed_indices(release) & older) - restored) == claimed
+        if not is_true or (gap and gap[2] in restored):
             yield f"the restore does not have the indices that the text claims: {way_back.text}"
 
     def _check_nothing_is_left_out(self, offered: set[str], image: Image) -> Iterator[str]:

@@ -4,6 +4,7 @@ import pytest
 
 from shardlift.model import EngineKind, Strategy, SubStep, WaitKind
 from shardlift.model.requests import UpgradeRequest
+from shardlift.restores.service import parse_rename_template
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.api.lab_views import views
@@ -77,6 +78,18 @@ async def test_index_from_a_rollover_during_the_wait_is_no_gap(views) -> None:
     await lab.clock.sleep(60)
     await lab.service.approve(task.id)
     await lab.run_tasks()
+    assert "in no snapshot" not in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
+
+
+@pytest.mark.lab(nodes=3)
+async def test_index_that_was_restored_under_a_new_name_is_no_gap(views) -> None:
+    lab = views.lab
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    await lab.run_tasks()
+    (name,) = lab.world.snapshots
+    renaming = parse_rename_template("restored-*")
+    await lab.service.restores.start_restore(await lab.reload_cluster(), name, indices="index-0", renaming=renaming)
+    assert "restored-index-0" in lab.world.indices
     assert "in no snapshot" not in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
 
 
