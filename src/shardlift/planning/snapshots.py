@@ -1,7 +1,7 @@
 """The age and coverage of the latest snapshots, which are the last recovery option after an upgrade."""
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from shardlift.messages.formatting import format_names, pluralize
@@ -31,6 +31,7 @@ class SnapshotCoverage:
     `repositories`: the cluster's snapshot repositories.
     `lost_mounts`: the mounted indices in `missing` whose source snapshot is gone. A new snapshot does not cover them.
     `is_past_return`: a task is still upgrading the cluster, but no node has the old version any more.
+    `later_indices`: how many indices came after the snapshots, and are in neither `indices` nor `missing`.
     """
 
     indices: int
@@ -49,6 +50,15 @@ class SnapshotCoverage:
     repositories: tuple[ObservedRepository, ...] = ()
     lost_mounts: tuple[str, ...] = ()
     is_past_return: bool = False
+    later_indices: int = 0
+
+    def without_later_indices(self, names: Collection[str]) -> SnapshotCoverage:
+        """Treat these indices as later writes, and not as missing."""
+        if not self.missing:
+            return self
+        missing = tuple(sorted(set(self.missing).difference(names)))
+        count = len(self.missing) - len(missing)
+        return replace(self, indices=self.indices - count, missing=missing, later_indices=count)
 
 
 def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:

@@ -204,6 +204,7 @@ def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) ->
         reason = "No index is in a snapshot" if none else f"Not in any snapshot: {missing}"
         return Fact(label, "None" if none else "Incomplete", reason + format_version_note(snapshots), warns=True)
     every = "the only index" if snapshots.indices == 1 else f"all {snapshots.indices:,} indices"
+    every += " of that time" if snapshots.later_indices else ""
     last = format_time(snapshots.oldest_at, now) if snapshots.oldest_at else "Complete"
     return Fact(label, last, f"It contains {every}{format_unverified_note(snapshots)}{format_version_note(snapshots)}")
 

@@ -21,7 +21,7 @@ from shardlift.model.breakage import Breakage
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.job import Job, JobStatus
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
-from shardlift.planning.restore_points import SnapshotInventory
+from shardlift.planning.restore_points import SnapshotInventory, UpgradeHistory, find_ways_back
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
 from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
 from shardlift.service.service import Service
@@ -278,7 +278,11 @@ async def fetch_elected_master(service: Service, cluster_state: ClusterState) ->
 
 def _get_approval_coverage(state: ClusterState, details: ClusterDetails) -> SnapshotCoverage | None:
     """Return the snapshots that can undo an approval. Without an old node, the observation cannot tell which do."""
-    coverage = details.rollback_coverage
+    coverage, task = details.rollback_coverage, state.task
+    if coverage and coverage.missing and task and task.plan.snapshot:  # an approval renews a snapshot that is too old
+        history = UpgradeHistory([task], targets={task.image_id: state.target.version} if state.target else {})
+        for point in find_ways_back(history, details.inventory).points:
+            coverage = coverage.without_later_indices(point.newer)
     if coverage is None or coverage.old_version:
         return coverage
     return replace(coverage, is_past_return=all(node.version != state.cluster.version for node in state.reading.nodes))

@@ -75,7 +75,9 @@ async def test_index_from_a_rollover_during_the_wait_is_no_gap(views) -> None:
     await lab.clock.sleep(60)
     lab.world.advance()
     lab.world.create_index(IndexSpec("logs-000002", 1, 1, MIB))
-    await lab.clock.sleep(60)
+    waiting = await fetch_task_summary(views, task.id)
+    assert "The last usable snapshot" in waiting["detail"]
+    assert "not in any snapshot" not in str(waiting).lower()
     await lab.service.approve(task.id)
     await lab.run_tasks()
     assert "in no snapshot" not in (await fetch_task_summary(views, task.id))["last_resort"]["text"]
