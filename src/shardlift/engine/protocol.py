@@ -510,9 +510,9 @@ class Engine(Protocol):
         """Remove all voting exclusions, without waiting until the nodes have left."""
 
     async def fetch_policy_status(self, engine: EngineKind, expected: Collection[str] = ()) -> PolicyStatus:
-        """Return the status of ILM or ISM. Call this only if the cluster has indices that they may manage.
+        """Return the status of the lifecycle and snapshot policies. What cannot be read is unknown, and no error.
 
-        `expected`: the indices to report as hidden if ISM omits them.
+        `expected`: the indices to report as hidden if ISM omits them. The default is a sample of all.
         """
 
     async def fetch_active_features(self) -> frozenset[str]:

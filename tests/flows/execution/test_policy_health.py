@@ -40,7 +40,9 @@ def make_request(lab):
 
 
 def send_requests(lab, summary: Summary) -> None:
-    for line in (line for step in summary.steps for line in step.commands):
+    lines = [line for step in summary.steps for line in step.commands]
+    assert lines
+    for line in lines:
         method, path = line.split()
         respond(lab.world, Call(method, f"/{path}"))
 

@@ -31,7 +31,7 @@ ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 ISM_CLASSES = {
     **dict.fromkeys(("ism.ISM_MANAGED", "ism.build_explain_call"), "RestExplainAction"),
     **dict.fromkeys(("ism.parse_positions", "ism._parse_position", "ism.parse_shown_policy"), "ExplainResponse"),
-    "ism.parse_entries": "ExplainResponse",
+    **dict.fromkeys(("ism.parse_entries", "ism.RestIsm._explain"), "ExplainResponse"),
     **dict.fromkeys(
         ("backend_roles.FILTER_SETTINGS", "backend_roles.may_hide_policies", "backend_roles.parse_enabled_filters"),
         "IndexManagementSettings, SnapshotManagementSettings; test_policy_filters.py runs them",
