@@ -127,7 +127,7 @@ def _control_policies(world: SimWorld, parts: list[str], body: Body) -> None:
         case [names, "_ilm", "remove"]:
             for index in _find(world, names):
                 index.settings.pop(ILM_POLICY, None)
-                world.surroundings.steps.pop(index.name, None)
+                world.surroundings.forget_ilm_state(index.name)
         case _:
             raise _make_unknown_request_error(parts)
 

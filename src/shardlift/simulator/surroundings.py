@@ -59,8 +59,12 @@ class Surroundings:
     is_ilm_stopped: bool = False
     is_slm_stopped: bool = False
 
+    def forget_ilm_state(self, name: str) -> None:
+        for by_index in (self.steps, self.failed_steps, self.step_details):
+            by_index.pop(name, None)
+
     def forget_index(self, name: str) -> None:
-        ilm_state = self.steps, self.failed_steps, self.step_details
-        for by_index in (*ilm_state, self.ism_jobs, self.merges, self.resizes, self.rollovers):
+        self.forget_ilm_state(name)
+        for by_index in (self.ism_jobs, self.merges, self.resizes, self.rollovers):
             by_index.pop(name, None)
         self.followed.discard(name)

@@ -26,7 +26,7 @@ def manage(lab: SimulationLab, name: str) -> None:
     """Give an index a policy that only waits."""
     lab.world.surroundings.policies["idle"] = {"delete": {"min_age": "3650d", "actions": {"delete": {}}}}
     lab.world.indices[name].settings[ILM_POLICY] = "idle"
-    lab.world.surroundings.steps[name] = PolicyStep("new", "complete", "complete")
+    lab.world.surroundings.steps[name] = PolicyStep("new", "complete", "complete", lab.world.to_wall_time_ms(0))
 
 
 def start_policies_after(lab: SimulationLab, delay_s: float) -> None:

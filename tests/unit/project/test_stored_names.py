@@ -62,6 +62,7 @@ STORED = (
     # Simulated clusters
     model.Fault,
     model.ObservedSnapshot,
+    entities.GlobalState,
     entities.SimIndexRestore,
     entities.SimNode,
     entities.SimShardRecovery,
