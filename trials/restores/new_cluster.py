@@ -1,5 +1,7 @@
 """A trial in which an operator restores a whole Elasticsearch cluster into an empty one, and then waits for a day."""
 
+import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -162,7 +164,8 @@ class NewClusterTrial(Trial):
             await self._send_restore(service, NO_INDICES)
             return
         self.invariants.log_event("a runner completes the restore")
-        await service.create_runner().finish_pending_work()
+        with suppress(TimeoutError):  # it also takes over the original's task, which waits for its approval forever
+            await asyncio.wait_for(service.create_runner().finish_pending_work(), _SETTLE_S)
         for record in (await load_cluster_state(service, self._new)).restores.completed:
             self._record_report(record.report)
 
