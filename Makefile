@@ -75,7 +75,7 @@ test-docs: $(STAMP)
 
 # tests with real programs: an index rebuild, PostgreSQL, attacks, API fuzzing, alert rules, the wheel, and part of test-page
 test-real: $(STAMP)
-	@$(PROGRAMS) git openssl postgresql chromium
+	@$(PROGRAMS) curl git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
 	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose -m "not long" --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
@@ -151,7 +151,7 @@ test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all t
 # the tests that are marked `long`: more releases, package types and seeds, and expensive tests of views and costs; needs root
 # The hosts need their own run, because their tests stay in the hosts' network.
 test-repeats: $(STAMP)
-	@$(PROGRAMS) git openssl postgresql ssh chromium
+	@$(PROGRAMS) curl git openssl postgresql ssh chromium
 	@$(PYTEST) tests/unit tests/flows tests/real --ignore tests/real/hosts -m long --postgresql -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS) $(OR_NO_TESTS)
 

@@ -7,7 +7,7 @@ from tests.support.engine.fixtures import quick_boots
 
 __all__ = ["browser", "context", "quick_boots", "site"]
 
-_FIRST = ("test_default_elasticsearch", "test_rollback", "test_states")
+_FIRST = ("test_default_elasticsearch", "test_pasted_way_back", "test_rollback", "test_states")
 _LAST = ("test_system_indices",)
 
 

@@ -72,6 +72,7 @@ def _find_libatomic() -> str | None:
         return None
 
 
+curl = RequiredProgram("curl", "curl", _make_path_finder("curl"))
 git = RequiredProgram("Git", "git", _make_path_finder("git"))
 go = RequiredProgram("Go", "golang-go", _make_path_finder("go"))
 shellcheck = RequiredProgram("ShellCheck", "shellcheck", _make_path_finder("shellcheck"))
@@ -149,6 +150,7 @@ _PROGRAMS = {
     "go": (go,),
     "node": (node,),
     "chromium": (libatomic, _browser),
+    "curl": (curl,),
     "git": (git,),
     "haproxy": (haproxy,),
     "shellcheck": (shellcheck,),

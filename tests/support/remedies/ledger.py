@@ -61,6 +61,7 @@ _ISM_REBUILD, _ISM_RESTORE = "unit/reindex/test_ism_handover.py::", "unit/restor
 _PRIVATE_TMP = (
     "long/hosts/test_repository_places.py::test_repository_in_the_private_tmp_survives_with_the_printed_remedy"
 )
+_PASTED = "real/test_pasted_way_back.py::test_pasted_way_back_restores_the_original"
 _EXISTING = "long/engines/test_existing_problems.py::"
 _SKIPPED = "long/hosts/test_diagnosis.py::test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps"
 _PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_data_requires_installed_version"
@@ -249,8 +250,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "long/engines/test_restore_placement.py::test_backing_indices_keep_the_filters_that_a_node_meets"
     ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
-    "way_back._build_file_user_step": UnverifiedRemedy(1, "its test needs the restore to revert temporary settings"),
-    "way_back._build_registration_step": UnverifiedRemedy(1, "its test needs the restore to revert temporary settings"),
+    "way_back._build_file_user_step": VerifiedRemedy(1, _PASTED, "sudo, and the directory of the package"),
+    "way_back._build_registration_step": VerifiedRemedy(1, _PASTED, "repositories in object stores"),
     "overwrite.wait_for_security_index": UnverifiedRemedy(1, "Shardlift normally sends this request itself"),
     "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
     "interruption.format_open_request": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),

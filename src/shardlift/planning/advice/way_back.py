@@ -23,8 +23,8 @@ _NAME_LENGTH_MAX = 32
 _KEYSTORE_ENTRIES = {"s3": ("access_key", "secret_key"), "gcs": ("credentials_file",), "azure": ("account", "key")}
 _VARIABLES = {
     "NEW_URL": "its URL",
-    "NEW_CA": "the PEM file with its CA",
-    "ADMIN_PEM": "a PEM file with its admin certificate and that certificate's key",
+    "NEW_CA": "its CA file",
+    "ADMIN_PEM": "one PEM file with its admin certificate and key",
 }
 _URL, _CA, _ADMIN = (f'"${{{name}:?}}"' for name in _VARIABLES)
 
@@ -68,7 +68,7 @@ class _Connection:
 
     def describe_variables(self) -> str:
         used = _URL + self.format_options(ca="", certificate="")
-        return ", ".join(f"{name} to {meaning}" for name, meaning in _VARIABLES.items() if name in used)
+        return ", and ".join(f"{name} to {meaning}" for name, meaning in _VARIABLES.items() if name in used)
 
 
 def list_way_back_steps(cluster: Cluster, release: str, source: RestoreSource) -> list[Instruction]:
@@ -129,7 +129,7 @@ def _iter_node_needs(origin: ClusterOrigin, repositories: Sequence[RepositoryDef
 def _build_file_user_step() -> Instruction:
     return Instruction(
         "On each node, add a file-based user, because the restore replaces elastic and all native users",
-        "Use the same password on all nodes. They load it within 5 seconds.",
+        "Use the same password on all nodes, which load it within 5 seconds. In a container, omit sudo.",
         command("sudo /usr/share/elasticsearch/bin/elasticsearch-users useradd {} -r superuser", _USER),
     )
 
