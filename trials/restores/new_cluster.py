@@ -1,7 +1,5 @@
 """A trial in which an operator restores a whole Elasticsearch cluster into an empty one, and then waits for a day."""
 
-import asyncio
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -47,6 +45,8 @@ class NewClusterTrial(Trial):
         (_, self._new), self._worlds = build_members(self, ["new"])
         self._target = self._worlds[self._new.id]
         self._target.on_event = self.invariants.log_event
+        for node in self._target.nodes.values():  # Shardlift tells clusters apart by these
+            node.ephemeral_id = f"new-{node.ephemeral_id}"
         self._is_own_snapshot = flip_coin(self.rng, 0.75)
         self._snapshot = "saved"
         self._reports: list[RestoreReport] = []
@@ -71,7 +71,7 @@ class NewClusterTrial(Trial):
         await service.store.add_cluster(self._new)
         target.advance()
         lifecycle.start_polling(target, _POLL_S)
-        await self.clock.sleep(rng.uniform(0, _POLL_S))
+        await self.clock.sleep(_SETTLE_S + rng.uniform(0, _POLL_S))
         route = rng.choice(("with global state", "without global state", "global state afterward"))
         self.invariants.log_event(
             f"a person restores {route}; {self._is_own_snapshot=}; {target.repository_read_only=}"
@@ -164,8 +164,8 @@ class NewClusterTrial(Trial):
             await self._send_restore(service, NO_INDICES)
             return
         self.invariants.log_event("a runner completes the restore")
-        with suppress(TimeoutError):  # it also takes over the original's task, which waits for its approval forever
-            await asyncio.wait_for(service.create_runner().finish_pending_work(), _SETTLE_S)
+        async with service.leases.hold(self.cluster.id):  # the runner would wait forever at the original's canary
+            await service.create_runner().finish_pending_work()
         for record in (await load_cluster_state(service, self._new)).restores.completed:
             self._record_report(record.report)
 
