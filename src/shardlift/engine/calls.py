@@ -228,7 +228,9 @@ ROUTING = Call(
 )
 # Running machine learning jobs and transforms, and whether upgrade mode has paused them.
 _JOB_FIELDS = ("persistent_tasks.tasks.task", "ml.upgrade_mode", "transform.upgrade_mode")
-SLM_FIELDS = tuple(f"snapshot_lifecycle.policies.*.policy.{name}" for name in ("repository", "config.indices"))
+SLM_FIELDS = tuple(
+    f"snapshot_lifecycle.policies.*.policy.{name}" for name in ("repository", "schedule", "config.indices")
+)
 _METADATA_FIELDS = (
     *_JOB_FIELDS,
     *SLM_FIELDS,

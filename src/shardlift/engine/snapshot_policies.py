@@ -10,6 +10,7 @@ from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import ObservedNode, ObservedRepository
 from shardlift.model.lifecycle import ScheduleStatus, SnapshotPolicy
+from shardlift.model.paused_schedules import NEVER, is_paused, resume_schedule
 
 type PolicyRepositories = dict[str, bool]
 """The repositories that policies write to, each with whether one of them saves all indices."""
@@ -24,7 +25,7 @@ SLM_POLICIES = Call(
 SM_POLICIES = Call("GET", "/_plugins/_sm/policies", {"size": "1000"}, accepted_statuses=frozenset({400, 404}))
 SM_RUNS = Call("GET", "/_plugins/_sm/policies/*/_explain", accepted_statuses=SM_POLICIES.accepted_statuses)
 SLM_RUN_FIELDS = tuple(
-    f"snapshot_lifecycle.policies.*.{name}" for name in ("policy.repository", "last_success.time", "last_failure")
+    f"snapshot_lifecycle.policies.*.{name}" for name in ("policy", "last_success.time", "last_failure")
 )
 _SM_FAILURES = frozenset({"FAILED", "RETRYING", "TIME_LIMIT_EXCEEDED"})
 _NO_CAUSE = "no cause was recorded"
@@ -38,7 +39,10 @@ def parse_slm_policies(section: Json) -> tuple[SnapshotPolicy, ...]:
         failure = entry.get("last_failure", {})
         has_failed = failure.get("time", 0) > entry.get("last_success", {}).get("time", 0)
         cause = format_policy_failure(failure.get("details")) or _NO_CAUSE
-        policies.append(SnapshotPolicy(name, failure=cause if has_failed else ""))
+        if is_paused(policy := entry.get("policy", {})):
+            policies.append(SnapshotPolicy(name, is_enabled=False, original=resume_schedule(policy)))
+        else:
+            policies.append(SnapshotPolicy(name, failure=cause if has_failed else ""))
     return tuple(policies)
 
 
@@ -73,9 +77,9 @@ def _parse_sm_run(entry: Json) -> SnapshotPolicy:
 
 
 def parse_slm_repositories(state: Json) -> PolicyRepositories:
-    """Return the repositories of the SLM policies in a cluster state."""
+    """Return the repositories of the SLM policies in a cluster state, except those that a restore has paused."""
     entries = state.get("metadata", {}).get("snapshot_lifecycle", {}).get("policies", {}).values()
-    policies = (entry["policy"] for entry in entries)
+    policies = (entry["policy"] for entry in entries if entry["policy"].get("schedule") != NEVER)
     return _group_by_repository((policy["repository"], policy.get("config", {}).get("indices")) for policy in policies)
 
 

@@ -62,12 +62,14 @@ class SnapshotPolicy:
 
     `failure`: why its last run has failed, or empty if it has not.
     `is_deletion`: that run should have deleted old snapshots.
+    `original`: the definition of an SLM policy before a restore paused it.
     """
 
     name: str
     is_enabled: bool = True
     failure: str = ""
     is_deletion: bool = False
+    original: Mapping[str, object] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ class GlobalStateCorrection:
 
 
 @dataclass(frozen=True, slots=True)
-class Rebuild:
+class ClusterRebuild:
     """A restore into a cluster without data of its own, which ends with a comparison with the original cluster.
 
     `is_new`: the target has never had an index of a user, so its built-in objects count as unedited.
@@ -87,7 +87,7 @@ class RestoreRecord:
     completed_at: datetime | None = None
     is_unconfirmed: bool = False
     correction: GlobalStateCorrection | None = None
-    rebuild: Rebuild | None = None
+    rebuild: ClusterRebuild | None = None
 
     def list_left_closed(self, existing: Collection[ObservedIndex]) -> list[str]:
         """Return the indices that the restore has closed, and that nothing has opened or replaced since."""

@@ -19,8 +19,8 @@ from shardlift.planning.advice.policies import (
     advise_release,
     advise_retries,
     advise_role_update,
+    advise_schedule_start,
     advise_slm_start,
-    advise_sm_start,
     advise_start,
     format_policy_errors,
     format_retries,
@@ -158,7 +158,8 @@ def iter_schedule_findings(status: ScheduleStatus, engine: EngineKind) -> Iterat
             evidence, remedy = policy.failure, advise_on_failed_run(policy, engine)
         else:
             reason = "the snapshot policy is disabled, so it takes and deletes no snapshots"
-            evidence, remedy = "enabled is false", advise_sm_start(policy)
+            evidence = "enabled is false" if policy.original is None else "a restore has paused it"
+            remedy = advise_schedule_start(policy)
         yield warns(policy.name, reason=reason, evidence=evidence, remedy=remedy, rule=SCHEDULE_RULE)
     if status.unknown is not None:
         yield informs(

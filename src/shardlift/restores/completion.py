@@ -36,7 +36,7 @@ from shardlift.model.restore import (
     RestoreReport,
     SnapshotContents,
 )
-from shardlift.model.restore_record import Rebuild
+from shardlift.model.restore_record import ClusterRebuild
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
 from shardlift.planning.restore.comparison import DifferenceReporter, list_differing_objects, list_edited_built_ins
@@ -99,7 +99,7 @@ class RestoreFinisher:
     oldest_node: ObservedNode
     may_be_foreign: bool = False
     note_report: Callable[[RestoreReport], Awaitable[None]] = _ignore_report
-    rebuild: Rebuild | None = None
+    rebuild: ClusterRebuild | None = None
     _aliases: list[ObjectName] = field(default_factory=list)
     _differences: list[MissingDependency] = field(default_factory=list)
     _missing: list[MissingDependency] = field(default_factory=list)
@@ -217,7 +217,7 @@ class RestoreFinisher:
         ]
         return tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted}))
 
-    async def _compare(self, rebuild: Rebuild, before: ClusterObjects, *, has_global_state: bool) -> None:
+    async def _compare(self, rebuild: ClusterRebuild, before: ClusterObjects, *, has_global_state: bool) -> None:
         """Name what still differs from the original. `before` lacks the objects that this restore has just written."""
         saved, reporter = self._saved, self._reporter
         overwritten = {(obj.kind, obj.name) for obj in self._objects.overwritten}

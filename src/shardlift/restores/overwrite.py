@@ -34,9 +34,9 @@ from shardlift.model.cluster_origin import SecurityKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.planning.restore.cluster_rebuild import has_user_data
 from shardlift.planning.restore.interruption import format_open_request
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
-from shardlift.planning.restore.rebuild import has_user_data
 from shardlift.planning.restore.safety_snapshot import (
     is_shard_unreadable,
     list_indices_on_absent_nodes,

@@ -20,10 +20,16 @@ from shardlift.model.restore import (
     RestoreOptions,
     SnapshotContents,
 )
-from shardlift.model.restore_record import Rebuild
+from shardlift.model.restore_record import ClusterRebuild
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, reconcile_periods
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.cluster_rebuild import (
+    has_user_data,
+    is_restored_from,
+    is_user_data,
+    list_skipped_features,
+)
 from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
@@ -33,7 +39,6 @@ from shardlift.planning.restore.plan import (
     plan_restore,
     require_restore_space,
 )
-from shardlift.planning.restore.rebuild import has_user_data, is_restored_from, is_user_data, list_skipped_features
 from shardlift.planning.restore.remedies import warn_about_unfinished_copies
 from shardlift.restores.placement import PlacementPlan, plan_placement
 
@@ -79,7 +84,7 @@ class PlannedRestore:
     placement: PlacementPlan
     exempts_from_ism: bool
     is_rebuilt: bool
-    rebuild: Rebuild | None
+    rebuild: ClusterRebuild | None
 
 
 async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRestore:
@@ -128,7 +133,7 @@ async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRest
 
 async def _find_rebuild(
     engine: Engine, request: RestoreRequest, contents: SnapshotContents, plan: RestorePlan, *, has_data: bool
-) -> tuple[bool, Rebuild | None]:
+) -> tuple[bool, ClusterRebuild | None]:
     """Return whether the target has no data of its own, and the comparison if it cannot be the original cluster."""
     if request.snapshot.is_own and not request.is_foreign:
         return False, None
@@ -142,7 +147,7 @@ async def _find_rebuild(
         return True, None
     progress = await engine.restores.fetch_progress()
     restored = {*plan.indices, *(index.index for index in progress.restored if index.snapshot == request.snapshot.name)}
-    return True, Rebuild(is_new, list_skipped_features(contents, restored))
+    return True, ClusterRebuild(is_new, list_skipped_features(contents, restored))
 
 
 async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:

@@ -56,8 +56,13 @@ def advise_slm_start() -> str:
     return advise("start it with {}", request("POST _slm/start"))
 
 
-def advise_sm_start(policy: SnapshotPolicy) -> str:
-    return advise("start it with {}", request("POST _plugins/_sm/policies/{}/_start", policy.name))
+def advise_schedule_start(policy: SnapshotPolicy) -> str:
+    """A restore turns off the policies of another cluster, which would write to that cluster's repository."""
+    if policy.original is None:
+        start = request("POST _plugins/_sm/policies/{}/_start", policy.name)
+        return advise("if no other cluster uses its repository, start it with {}", start)
+    resume = request("PUT _slm/policy/{}", policy.name, body={**policy.original, "repository": "NAME"})
+    return advise("register a repository that no other cluster uses, and give its name in {}", resume)
 
 
 def advise_on_failed_run(policy: SnapshotPolicy, engine: EngineKind) -> str:
