@@ -37,6 +37,7 @@ from shardlift.model.restore import (
     SnapshotContents,
 )
 from shardlift.model.restore_record import ClusterRebuild
+from shardlift.planning.policy_findings import iter_stuck_index_findings
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
 from shardlift.planning.restore.comparison import DifferenceReporter, list_differing_objects, list_edited_built_ins
@@ -185,6 +186,7 @@ class RestoreFinisher:
             self._differences += report_stopped_backups(stopped, repositories, self.target)
         if self.rebuild is not None:
             await self._compare(self.rebuild, current, has_global_state=plan.global_state)
+            await self._report_failed_steps([name for name in fresh if ILM_POLICY in current.indices[name].settings])
         return replace(self._build_report(), not_needed=not_needed)
 
     async def _restore_objects(
@@ -227,6 +229,15 @@ class RestoreFinisher:
             self._differences += reporter.iter_settings(saved.settings, await self.engine.fetch_settings())
         elif rebuild.is_new and not has_global_state:
             self._differences.append(reporter.report_unknown_settings())
+
+    async def _report_failed_steps(self, names: Sequence[str]) -> None:
+        """Name the indices whose ILM step was already failing in the snapshot. A missing policy has its own entry."""
+        if names:
+            status = replace(await self.engine.fetch_policy_status(self.oldest_node.engine), missing={})
+            self._warnings += (
+                advise("{} ({}): {}", finding.reason, finding.evidence, finding.remedy)
+                for finding in iter_stuck_index_findings(status, names)
+            )
 
     def _report_unknown_object(self, dependency: Dependency, current: ClusterObjects) -> MissingDependency:
         missing = remedies.report_unknown_object(dependency)

@@ -49,7 +49,11 @@ class GlobalStateCorrector:
         engine, used = self.changes.engine, correction.used_repositories
         objects = await engine.objects.read_metadata()
         schedules, lifecycles = (
-            {name: body for name, body in objects.get_definitions(kind).items() if {*iter_repositories(kind, body)} - used}
+            {
+                name: body
+                for name, body in objects.get_definitions(kind).items()
+                if {*iter_repositories(kind, body)} - used
+            }
             for kind in (ObjectKind.SLM_POLICY, ObjectKind.ILM_POLICY)
         )
         if not (schedules or lifecycles):
@@ -58,13 +62,19 @@ class GlobalStateCorrector:
         kind = ObjectKind.SLM_POLICY
         for name, policy in schedules.items():
             paused = repositories.turn_off(kind, policy)
-            if not is_paused(policy) and (error := await self._try(engine.objects.create(kind, name, paused, overwrite=True))):
+            if not is_paused(policy) and (
+                error := await self._try(engine.objects.create(kind, name, paused, overwrite=True))
+            ):
                 reason = f"it could write to the original cluster's repository, and was not paused: {error.message}"
-                remedy = "immediately send " + request("POST _slm/stop") + ", and give the policy a different repository"
+                remedy = (
+                    "immediately send " + request("POST _slm/stop") + ", and give the policy a different repository"
+                )
                 self._missing.append(MissingDependency(UNSAFE_POLICY, name, reason, remedy))
         for name, policy in lifecycles.items():
             if endangered := repositories.list_endangered(ObjectKind.ILM_POLICY, policy):
-                self.endangering.append(MissingDependency(UNSAFE_POLICY, name, *repositories.explain_danger(endangered)))
+                self.endangering.append(
+                    MissingDependency(UNSAFE_POLICY, name, *repositories.explain_danger(endangered))
+                )
 
     async def _revert_settings(self, correction: GlobalStateCorrection) -> list[str]:
         in_use = {change.key for change in await self.journal.list_unrestored_changes()}

@@ -72,7 +72,6 @@ def test_index_continues_the_force_merge_that_the_snapshot_has_interrupted(site_
         admin("PUT odd", {"settings": {"lifecycle.name": "unknown", "number_of_replicas": 0}})
         admin("PUT _cluster/settings", {"transient": {"discovery.zen.publish_timeout": "1s"}})
         poll_until(partial(fetch_step, site, "logs"), lambda step: step == "complete")
-        site.run("snapshot", "create", "lost", "--name", "first")
         current = {"phase": "new", "action": "complete", "name": "complete"}
         merge = {"phase": "warm", "action": "forcemerge", "name": "forcemerge"}
         data_node.suspend()  # the merge cannot end before the snapshot has saved the index metadata
@@ -81,12 +80,14 @@ def test_index_continues_the_force_merge_that_the_snapshot_has_interrupted(site_
             admin("PUT _snapshot/backups/saved", {"indices": "logs,odd"})
         finally:
             data_node.resume()
-        poll_until(lambda: admin("GET _snapshot/backups/saved")["snapshots"][0]["state"], "SUCCESS".__eq__)
-        poll_until(partial(fetch_step, site, "logs"), lambda step: step == "complete")
+        poll_until(
+            lambda: admin("GET _snapshot/backups/saved")["snapshots"][0]["state"], lambda state: state == "SUCCESS"
+        )
+        poll_until(partial(fetch_step, site, "logs"), lambda step: step == "completed")
         admin("DELETE logs,odd")
 
         renamed = {"indices": "logs", "rename_pattern": "logs", "rename_replacement": "by-hand"}
         admin("POST _snapshot/backups/saved/_restore?wait_for_completion=true", renamed)
         site.restore_snapshot(code=1)  # the policy of `odd` has never existed
-        poll_until(partial(fetch_step, site, "logs"), lambda step: step == "complete")
+        poll_until(partial(fetch_step, site, "logs"), lambda step: step == "completed")
         assert fetch_step(site, "by-hand") == "forcemerge"

@@ -44,6 +44,8 @@ CHANGED_BEHAVIOR = {
     "Gates and windows apply to later hops and to rebuilds": "tests/flows/jobs/test_controls.py",
     "A control can return an upgrade path or a rebuild": "tests/flows/cli/test_cli_controls.py",
     "An unfinished restore keeps its cluster": "tests/unit/restores/test_interrupted_restores.py",
+    "A restore of another cluster's snapshot pauses its SLM policies": "tests/unit/restores/test_restored_schedules.py",
+    "A failing policy needs an operator": "tests/flows/execution/test_policy_health.py",
 }
 
 

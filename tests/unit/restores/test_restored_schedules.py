@@ -178,6 +178,14 @@ async def test_interrupted_force_merge_is_only_named_while_ilm_is_stopped(lab) -
     assert lab.world.surroundings.steps["logs"].action == "complete"
 
 
+async def test_index_whose_step_was_failing_is_named(lab) -> None:
+    manage(lab, {"hot": {"actions": {"rollover": {"max_age": "9d"}}}})  # the index has no alias
+    await pass_a_day(lab)
+    await rebuild(lab)
+    (warning,) = (await restore(lab)).warnings
+    assert "logs (rollover)" in warning
+
+
 @pytest.mark.parametrize("action", ["shrink", "searchable_snapshot", "downsample", "delete", "unknown"])
 def test_action_that_may_delete_its_index_is_not_repeated(action: str) -> None:
     assert not is_harmless_to_repeat(PolicyStep("warm", action, "delete"))

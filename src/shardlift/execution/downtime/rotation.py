@@ -4,8 +4,6 @@ A repository keeps its name, so SLM, SM and Shardlift's own schedule need no cha
 locked, which means that it is registered as read-only.
 """
 
-from shardlift.model.repository_definitions import make_read_only, make_writable, move_to_subdirectory, supports_subdirectories
-import posixpath
 from dataclasses import dataclass, field
 
 from shardlift.engine.protocol import Engine, ProbeError
@@ -20,6 +18,12 @@ from shardlift.model.abandoned_history import (
     UnrotatedRepository,
     get_repository_location,
     list_unrotated,
+)
+from shardlift.model.repository_definitions import (
+    make_read_only,
+    make_writable,
+    move_to_subdirectory,
+    supports_subdirectories,
 )
 from shardlift.model.repository_probe import is_read_only
 from shardlift.store.rollback_journal import RollbackJournal

@@ -31,7 +31,7 @@ def advise_on_unknown_status(engine: EngineKind, failure: ReadFailure) -> str:
 def advise_start(*, is_ism: bool) -> str:
     """Return the remedy for a stopped ILM or ISM. It catches up, which an operator may have wanted to prevent."""
     start = _format_ism_switch(enabled=True) if is_ism else request("POST _ilm/start")
-    return advise("start it with {}, which also deletes the indices that are due", start)
+    return advise("let it catch up, which also deletes the indices that are due, with {}", start)
 
 
 def _format_ism_switch(*, enabled: bool) -> str:

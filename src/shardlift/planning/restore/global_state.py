@@ -54,7 +54,5 @@ def warn_about_guesses(
     dropped = [f"{key}={persistent[key]}" for key in changed if key in _TASK_SETTINGS and key in persistent]
     if not (dropped and correction.temporary is None and correction.is_guess):
         return []
-    return [
-        "the snapshot was taken during a Shardlift task, and does not show which settings were temporary. "
-        f"These were not restored, so set any that were yours: {', '.join(dropped)}"
-    ]
+    problem = "the snapshot was taken during a Shardlift task, and does not show which settings were temporary"
+    return [f"{problem}. These were not restored, so set any that were yours: {', '.join(dropped)}"]

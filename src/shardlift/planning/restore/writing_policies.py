@@ -43,7 +43,9 @@ class TargetRepositories:
 
     def explain_danger(self, endangered: Sequence[str]) -> tuple[str, str]:
         """Return why a lifecycle policy must not run, and the requests that remove the danger."""
-        requests = (request("PUT _snapshot/{}", name, body=make_read_only(self.definitions[name])) for name in endangered)
+        requests = (
+            request("PUT _snapshot/{}", name, body=make_read_only(self.definitions[name])) for name in endangered
+        )
         reason = f"it writes to the repository {format_names([*map(quote_name, endangered)])}, which may be "
         return reason + "the original cluster's", "make that read-only with " + join_remedies(" and ", requests)
 
@@ -60,7 +62,9 @@ def iter_repositories(kind: ObjectKind, policy: Body) -> Iterator[str]:
         yield policy["snapshot_config"]["repository"]
     elif kind is ObjectKind.ILM_POLICY:
         actions = (phase.get("actions", {}) for phase in policy["policy"].get("phases", {}).values())
-        yield from (own["searchable_snapshot"]["snapshot_repository"] for own in actions if "searchable_snapshot" in own)
+        yield from (
+            own["searchable_snapshot"]["snapshot_repository"] for own in actions if "searchable_snapshot" in own
+        )
     elif kind is ObjectKind.ISM_POLICY:
         actions = (action for state in policy["policy"].get("states", ()) for action in state.get("actions", ()))
         yield from (action["snapshot"]["repository"] for action in actions if "snapshot" in action)
@@ -103,7 +107,9 @@ def report_stopped_backups(
     for (kind, name), policy in policies.items():
         (repository,) = iter_repositories(kind, policy)
         steps += _format_resumption(kind, name, policy, repository if repository in repositories.own else own)
-    where = "" if repositories.own else " in a separate directory, or any other storage that only this cluster writes to"
+    where = (
+        "" if repositories.own else " in a separate directory, or any other storage that only this cluster writes to"
+    )
     remedy = advise("to turn backups on{}, send {}", where, join_remedies(", then ", steps))
     return [MissingDependency(kind, name, _OFF, remedy) for kind, name in policies]
 
