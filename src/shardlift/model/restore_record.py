@@ -44,10 +44,12 @@ class ClusterRebuild:
 
     `is_new`: the target has never had an index of a user, so its built-in objects count as unedited.
     `skipped_features`: the snapshot's feature states that the target does not get.
+    `has_ism_index`: the snapshot has the index in which ISM and SM store their policies.
     """
 
     is_new: bool = False
     skipped_features: tuple[str, ...] = ()
+    has_ism_index: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -229,6 +229,8 @@ class RestoreFinisher:
             self._differences += reporter.iter_settings(saved.settings, await self.engine.fetch_settings())
         elif rebuild.is_new and not has_global_state:
             self._differences.append(reporter.report_unknown_settings())
+        if rebuild.is_new and rebuild.has_ism_index and (self.saved_objects is None or ISM_OBJECTS in saved.unreadable):
+            self._differences.append(reporter.report_unknown_ism_policies())
 
     async def _report_failed_steps(self, names: Sequence[str]) -> None:
         """Name the indices whose ILM step was already failing in the snapshot. A missing policy has its own entry."""

@@ -13,6 +13,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.model.observation import find_oldest_node
 from shardlift.model.rebuilt_names import find_unfinished_copies
 from shardlift.model.restore import (
@@ -147,7 +148,7 @@ async def _find_rebuild(
         return True, None
     progress = await engine.restores.fetch_progress()
     restored = {*plan.indices, *(index.index for index in progress.restored if index.snapshot == request.snapshot.name)}
-    return True, ClusterRebuild(is_new, list_skipped_features(contents, restored))
+    return True, ClusterRebuild(is_new, list_skipped_features(contents, restored), ISM_CONFIG_INDEX in contents.indices)
 
 
 async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:

@@ -6,6 +6,7 @@ import pytest
 
 from shardlift.errors import RefusedError
 from shardlift.model.cluster_objects import ILM_POLICY, Body, ObjectKind
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.model.restore import NO_INDICES, RestoreReport
 from shardlift.simulator import lifecycle, snapshots
 from shardlift.simulator.entities import IndexSpec
@@ -117,12 +118,14 @@ async def test_setting_that_may_hold_a_secret_is_named_without_its_value(lab) ->
     assert "hunter2" not in repr(report)
 
 
-async def test_snapshot_of_another_tool_says_that_the_settings_are_unknown(lab) -> None:
+@pytest.mark.parametrize(("global_state", "kinds"), [(False, ["setting", "ism_policy"]), (True, ["ism_policy"])])
+async def test_restore_without_saved_objects_says_what_is_unknown(lab, global_state: bool, kinds: list[str]) -> None:
+    lab.world.create_index(IndexSpec(ISM_CONFIG_INDEX))
     snapshots.start_snapshot(lab.world, "saved", "*")
     snapshots.mark_as_other_tools(lab.world, "saved")
     await lab.clock.sleep(600)
     replace_with_empty_cluster(lab)
-    assert list_differences(await restore(lab)) == ["*"]
+    assert [entry.kind for entry in (await restore(lab, global_state=global_state)).differences] == kinds
 
 
 @pytest.mark.parametrize("is_read_only", [True, False])

@@ -8,6 +8,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.cluster_origin import may_hold_secret
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.model.paused_schedules import resume_schedule
 from shardlift.model.restore import FEATURE_STATE, NO_INDICES, SETTING, MissingDependency
 from shardlift.planning.restore.dependencies import Key, build_creation_body, is_internal_object, sort_by_creation_order
@@ -102,6 +103,15 @@ class DifferenceReporter:
     def report_unknown_settings(self) -> MissingDependency:
         reason = "any of them may differ, because Shardlift has not saved the settings with this snapshot"
         return MissingDependency(SETTING, "*", reason, self._advise_global_state())
+
+    def report_unknown_ism_policies(self) -> MissingDependency:
+        """ISM's own index cannot be restored in place, because its jobs refer to the UUIDs of the original indices."""
+        words = self.cluster, self.snapshot, ISM_CONFIG_INDEX, "saved*"
+        restore = command("shardlift snapshot restore {} {} --indices {} --rename {}", *words)
+        search = request("GET saved{}/_search?size=1000&q=_exists_:policy+OR+_exists_:sm_policy", ISM_CONFIG_INDEX)
+        reason = "no ISM or SM policy is restored, because Shardlift has not saved them with this snapshot"
+        remedy = advise("run `{}`, read them with {}, then create them and attach the ISM policies", restore, search)
+        return MissingDependency(ObjectKind.ISM_POLICY, "*", reason, remedy)
 
     def iter_features(self, features: Collection[str]) -> Iterator[MissingDependency]:
         """Users and roles have their own command, because a copy for staging often needs only the other features."""
