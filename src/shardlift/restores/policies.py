@@ -30,6 +30,10 @@ from shardlift.planning.restore.lifecycle import (
 )
 from shardlift.planning.restore.remedies import warn_about_interrupted_step
 from shardlift.store.leases import Lease
+from shardlift.timing.deadlines import Deadline
+
+_PRIMARIES_TIMEOUT_S = 20.0
+_POLL_S = 2.0
 
 
 @dataclass
@@ -91,9 +95,11 @@ class PolicyKeeper:
 
     async def repeat_interrupted_steps(self, steps: Mapping[str, PolicyStep], *, is_ilm_stopped: bool) -> None:
         """Let ILM continue the actions in which the snapshot has caught these indices, or name the indices."""
+        harmless = [name for name, step in steps.items() if is_harmless_to_repeat(step) and not is_ilm_stopped]
+        ready = await self._wait_for_primaries(harmless)
         errors: dict[str, EngineError] = {}
         for name, step in steps.items():
-            if is_ilm_stopped or not is_harmless_to_repeat(step):
+            if name not in ready:
                 self.warnings.append(warn_about_interrupted_step(name, step))
             elif error := await self._try_change(partial(self.engine.objects.repeat_policy_step, name, step)):
                 errors[name] = error
@@ -105,6 +111,18 @@ class PolicyKeeper:
             for name, error in errors.items()
             if name in latest and latest[name].name == steps[name].name
         )
+
+    async def _wait_for_primaries(self, names: Sequence[str]) -> set[str]:
+        """Return the indices whose primaries have started within a short time. A step fails without them."""
+        if not names:
+            return set()
+        clock = self.engine.clock
+        deadline, waiting = Deadline(_PRIMARIES_TIMEOUT_S, clock.elapsed_s), {*names}
+        while True:  # bounded by the deadline
+            waiting &= {index.index for index in (await self.engine.restores.fetch_progress()).restored if index.left}
+            if not waiting or deadline.has_expired():
+                return {*names} - waiting
+            await clock.sleep(_POLL_S)
 
     async def apply_ism_decisions(self, decisions: Sequence[IsmDecision]) -> None:
         await self._detach_policies([entry for entry in decisions if entry.is_due or entry.obstacle])

@@ -166,12 +166,15 @@ async def test_interrupted_force_merge_continues(lab, global_state: bool) -> Non
     assert lab.world.surroundings.steps["logs"].action == "complete"
 
 
-async def test_interrupted_force_merge_is_only_named_while_ilm_is_stopped(lab) -> None:
+@pytest.mark.parametrize(("is_stopped", "size_bytes"), [(True, 1), (False, 10**10)])
+async def test_force_merge_that_cannot_continue_yet_is_named(lab, is_stopped: bool, size_bytes: int) -> None:
     lab.world.surroundings.merge_durations_s = [3600.0]
     manage(lab, MERGE)
     await rebuild(lab)
-    lab.world.surroundings.is_ilm_stopped = True
+    lab.world.surroundings.is_ilm_stopped = is_stopped
+    lab.world.saved_indices["saved"]["logs"].index.copy_bytes = size_bytes
     (move,) = (await restore(lab)).commands
+    await lab.clock.sleep(3600)
     lab.world.surroundings.is_ilm_stopped = False
     await paste(lab, [move])
     await pass_a_day(lab)
