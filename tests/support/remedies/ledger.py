@@ -58,6 +58,7 @@ _DELETED = f"{_RESTORES}test_restoring_indices_creates_only_their_dependencies"
 _DAMAGED = f"{_RESTORES}test_damaged_index_is_replaced_after_safety_snapshot"
 _ILM = f"{_RESTORES}test_ilm_is_suspended_only_for_indices_it_would_delete"
 _ISM_REBUILD, _ISM_RESTORE = "unit/reindex/test_ism_handover.py::", "unit/restores/test_restored_policies.py::"
+_SCHEDULES = "unit/restores/test_restored_schedules.py::"
 _PRIVATE_TMP = (
     "long/hosts/test_repository_places.py::test_repository_in_the_private_tmp_survives_with_the_printed_remedy"
 )
@@ -155,7 +156,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "policies.advise_slm_start": VerifiedRemedy(1, _FAILED_BACKUP, _SIMULATED),
     "policies.advise_on_failed_run": VerifiedRemedy(1, _FAILED_BACKUP, _SIMULATED),
     "policies._format_ism_switch": UnverifiedRemedy(1, _MODULE.format("of ISM")),
-    "policies.advise_sm_start": UnverifiedRemedy(1, _MODULE.format("of snapshot management")),
+    "policies.advise_schedule_start": VerifiedRemedy(
+        2, f"{_SCHEDULES}test_status_keeps_saying_that_backups_are_off", f"SM, and {_SIMULATED}"
+    ),
     "policies.advise_on_pin": VerifiedRemedy(2, _FAILED_POLICY),
     "policies.advise_release": UnverifiedRemedy(4, "it needs ISM, or a real ILM on nodes of two versions"),
     "policies.format_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
@@ -238,8 +241,24 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         2, f"{_ISM_RESTORE}test_due_policy_is_suspended_once_and_resumes_as_printed", _SIMULATED
     ),
     "remedies.explain_endangered_indices": UnverifiedRemedy(1, "it needs an ILM index whose policy is missing"),
-    "remedies.warn_about_disabled_schedule": UnverifiedRemedy(1, _MODULE.format("of snapshot management")),
-    "remedies.warn_about_skipped_schedule": UnverifiedRemedy(1, _MODULE.format("of SLM")),
+    "remedies.warn_about_interrupted_step": VerifiedRemedy(
+        1, f"{_SCHEDULES}test_force_merge_that_cannot_continue_yet_is_named", _SIMULATED
+    ),
+    "comparison.iter_settings": VerifiedRemedy(
+        1, "long/engines/test_rebuilt_clusters.py::test_printed_commands_complete_a_restore_without_settings_and_users"
+    ),
+    "writing_policies.explain_danger": UnverifiedRemedy(1, _MODULE.format("of ISM, and that of searchable snapshots")),
+    "writing_policies.report_stopped_backups": UnverifiedRemedy(1, _MODULE.format("of SLM, and that of SM")),
+    "writing_policies._format_resumption": VerifiedRemedy(
+        4,
+        f"{_SCHEDULES}test_printed_request_resumes_the_schedule_in_a_repository_that_the_cluster_has_taken_over",
+        f"SM, and {_SIMULATED}",
+    ),
+    "global_state._stop_writing_policies": UnverifiedRemedy(1, _MODULE.format("of SLM")),
+    "global_state._revert_settings": UnverifiedRemedy(
+        1, "it needs an account that may restore, but not change settings"
+    ),
+    "interruption.describe_interruption": UnverifiedRemedy(1, "it needs a restore of users that is killed"),
     "plan._require_no_later_copies": VerifiedRemedy(
         1, "unit/restores/test_rebuilt_names.py::test_original_is_restored_after_the_advised_deletion", _SIMULATED
     ),
