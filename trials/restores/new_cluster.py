@@ -145,7 +145,12 @@ class NewClusterTrial(Trial):
                 self._new, self._snapshot, indices=indices, renaming=renaming, options=options
             )
         except ShardliftError as error:
-            self.invariants.report_violation(f"the restore is refused: {error.message}")
+            if self._target.repository_read_only or '"readonly": "true"' not in (error.remedy or ""):
+                self.invariants.report_violation(f"the restore is refused: {error.message}")
+                return
+            self.invariants.log_event("a person makes the repository read-only, as advised")
+            self._target.repository_read_only = True
+            await self._send_restore(service, indices, global_state=global_state)
         else:
             self._record_report(started.report)
 

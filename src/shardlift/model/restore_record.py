@@ -66,6 +66,7 @@ class RestoreRecord:
     `error`: why the last attempt to complete it failed.
     `is_unconfirmed`: it was migrated, and the engine may never have received it. Only an operator completes it.
     `correction`: it is set from the request for the global state until that has been corrected.
+    `dropped_settings`: the values that the correction removes, although they may be the operator's.
     """
 
     id: str
@@ -89,6 +90,7 @@ class RestoreRecord:
     completed_at: datetime | None = None
     is_unconfirmed: bool = False
     correction: GlobalStateCorrection | None = None
+    dropped_settings: Mapping[str, str] = field(default_factory=dict)
     rebuild: ClusterRebuild | None = None
 
     def list_left_closed(self, existing: Collection[ObservedIndex]) -> list[str]:

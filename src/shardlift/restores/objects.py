@@ -21,7 +21,12 @@ from shardlift.model.restore import MissingDependency, ObjectName
 from shardlift.planning.restore.dependencies import Key, build_creation_body
 from shardlift.planning.restore.lifecycle import DueIndex
 from shardlift.planning.restore.remedies import explain_endangered_indices
-from shardlift.planning.restore.writing_policies import TargetRepositories, iter_repositories, list_used_repositories
+from shardlift.planning.restore.writing_policies import (
+    TargetRepositories,
+    describe_endangered,
+    iter_repositories,
+    list_used_repositories,
+)
 from shardlift.restores.repositories import fetch_target_repositories
 from shardlift.store.leases import Lease
 
@@ -101,10 +106,10 @@ class ObjectCreator:
         if not (self.may_be_foreign and any(iter_repositories(kind, policy))):
             return None
         repositories = await self.fetch_repositories(current)
-        if not (endangered := repositories.list_endangered(kind, policy)):
+        if not (endangered := repositories.list_endangered(iter_repositories(kind, policy))):
             return None
-        reason, remedy = repositories.explain_danger(endangered)
-        return reason, advise("{}, then run `{}`", remedy, self.resume_command)
+        remedy = advise("{}, then run `{}`", repositories.advise_protection(endangered), self.resume_command)
+        return f"it writes to {describe_endangered(endangered)}", remedy
 
     def _find_deletion_problem(self, name: str, current: ClusterObjects, risks: PolicyRisks) -> tuple[str, str] | None:
         if others := [entry.index for entry in risks.others_due if entry.policy == name]:

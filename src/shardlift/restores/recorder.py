@@ -1,6 +1,6 @@
 """Keeps the record of a running restore up to date, so that the next process can complete it after a crash."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -41,6 +41,9 @@ class RestoreRecorder:
 
     async def note_global_state(self, correction: GlobalStateCorrection) -> None:
         await self._save_intent(replace(self.record, correction=correction))
+
+    async def note_dropping(self, settings: Mapping[str, str]) -> None:
+        await self._save_result(replace(self.record, dropped_settings={**self.record.dropped_settings, **settings}))
 
     async def note_corrected(self) -> None:
         """Record that the global state needs no correction anymore, also because the engine has refused it."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
-from shardlift.errors import EngineError, RefusedError, ShardliftError
+from shardlift.errors import EngineError, ShardliftError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise, join_remedies
@@ -49,16 +49,9 @@ class RestoreSequence:
         return replace(report, warnings=(*lockout, *warnings, *report.warnings, *await self._end()))
 
     async def _restore_global_state(self) -> None:
-        """Raises RefusedError if ILM would save the indices to a repository of the original cluster."""
-        if self.correction is None:
-            return
-        await self.corrector.submitter.submit_global_state(self.correction, self.contents)
-        self._state_report = await self.state_corrector.run()
-        if self.corrector.submitter.plan.names and (danger := self.state_corrector.endangering):
-            raise RefusedError(
-                f"no index was restored because of the ILM policy {quote_name(danger[0].name)}: {danger[0].reason}",
-                remedy="repeat the restore afterward",
-            )
+        if self.correction is not None:
+            await self.corrector.submitter.submit_global_state(self.correction, self.contents)
+            self._state_report = await self.state_corrector.run()
 
     def _mention_global_state(self, error: ShardliftError) -> None:
         if not self.corrector.submitter.has_global_state:

@@ -10,6 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.engine.snapshot_search import SnapshotSearch
 from shardlift.errors import EngineError, RefusedError
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.backups import SnapshotNeeds
 from shardlift.model.cluster_objects import ClusterObjects
@@ -41,7 +42,9 @@ from shardlift.planning.restore.plan import (
     require_restore_space,
 )
 from shardlift.planning.restore.remedies import warn_about_unfinished_copies
+from shardlift.planning.restore.writing_policies import describe_endangered, list_used_repositories
 from shardlift.restores.placement import PlacementPlan, plan_placement
+from shardlift.restores.repositories import fetch_target_repositories
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
 
@@ -117,6 +120,8 @@ async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRest
     placement = await plan_placement(engine, target, plan, request.saved)
     exempts_from_ism = oldest.engine is EngineKind.OPENSEARCH and await _needs_ism_exemption(engine, request.saved)
     is_rebuilt, rebuild = await _find_rebuild(engine, request, contents, plan, has_data=has_user_data(existing_names))
+    if plan.global_state and oldest.engine is EngineKind.ELASTICSEARCH and (rebuild or request.is_foreign):
+        await _require_protected_repositories(engine, request.saved)
     return PlannedRestore(
         plan,
         repository,
@@ -130,6 +135,19 @@ async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRest
         is_rebuilt,
         rebuild,
     )
+
+
+async def _require_protected_repositories(engine: Engine, saved: ClusterObjects | None) -> None:
+    """Raise RefusedError if another cluster's policies could write to its repository as soon as they are restored.
+
+    Shardlift pauses the schedules right afterward, but could be killed before. OpenSearch's global state has none.
+    """
+    repositories = await fetch_target_repositories(engine, list_used_repositories(await engine.objects.read_metadata()))
+    if endangered := repositories.list_endangered(list_used_repositories(saved) if saved else repositories.definitions):
+        raise RefusedError(
+            f"the policies in the global state could write to {describe_endangered(endangered)}",
+            remedy=advise("{}, then repeat the restore", repositories.advise_protection(endangered)),
+        )
 
 
 async def _find_rebuild(

@@ -247,14 +247,16 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "comparison.iter_settings": VerifiedRemedy(
         1, "long/engines/test_rebuilt_clusters.py::test_printed_commands_complete_a_restore_without_settings_and_users"
     ),
-    "writing_policies.explain_danger": UnverifiedRemedy(1, _MODULE.format("of ISM, and that of searchable snapshots")),
+    "writing_policies.advise_protection": UnverifiedRemedy(
+        1, _MODULE.format("of ISM, and that of searchable snapshots")
+    ),
     "writing_policies.report_stopped_backups": UnverifiedRemedy(1, _MODULE.format("of SLM, and that of SM")),
     "writing_policies._format_resumption": VerifiedRemedy(
         4,
         f"{_SCHEDULES}test_printed_request_resumes_the_schedule_in_a_repository_that_the_cluster_has_taken_over",
         f"SM, and {_SIMULATED}",
     ),
-    "global_state._stop_writing_policies": UnverifiedRemedy(1, _MODULE.format("of SLM")),
+    "global_state._pause": UnverifiedRemedy(1, _MODULE.format("of SLM")),
     "global_state._revert_settings": UnverifiedRemedy(
         1, "it needs an account that may restore, but not change settings"
     ),

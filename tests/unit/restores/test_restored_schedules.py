@@ -81,8 +81,9 @@ async def test_blocked_index_does_not_keep_others_from_their_suspension(lab) -> 
 async def test_schedule_never_writes_to_the_originals_repository(lab, global_state: bool) -> None:
     put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
     manage(lab, EXPIRE)
-    await rebuild(lab, is_read_only=False)
+    await rebuild(lab, is_read_only=global_state)
     await restore(lab, global_state=global_state)
+    lab.world.repository_read_only = False
     await pass_a_day(lab)
     assert [*lab.world.snapshots] == ["saved"]
 
@@ -145,12 +146,15 @@ async def test_policy_that_mounts_snapshots_is_not_created_while_the_repository_
     assert [entry.name for entry in (await restore(lab)).missing] == ["app"]
 
 
-async def test_global_state_with_such_a_policy_gets_no_index_while_the_repository_is_writable(lab) -> None:
-    manage(lab, MOUNT)
+@pytest.mark.parametrize("phases", [MOUNT, EXPIRE])
+async def test_global_state_is_refused_while_its_policies_could_write_to_the_originals_repository(lab, phases) -> None:
+    if phases is EXPIRE:
+        put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
+    manage(lab, phases)
     await rebuild(lab, is_read_only=False)
     with pytest.raises(RefusedError) as raised:
         await restore(lab, global_state=True)
-    assert lab.world.indices == {}
+    assert "app" not in lab.world.surroundings.policies
     assert '"readonly": "true"' in raised.value.remedy.commands[0]
     lab.world.repository_read_only = True
     assert (await restore(lab, global_state=True)).missing == ()

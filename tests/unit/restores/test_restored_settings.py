@@ -1,7 +1,5 @@
 """Tests that the claim and the temporary settings of a task never come back with the global state."""
 
-from contextlib import suppress
-
 import pytest
 
 from shardlift.model import EXCLUDE_NAME, REBALANCE, ClusterSettings
@@ -67,20 +65,30 @@ async def test_claim_of_another_installation_on_the_target_stays(lab) -> None:
     assert lab.world.persistent == {**ORIGINAL, f"{CLAIM_PREFIX}other": "staging"}
 
 
-@pytest.mark.parametrize("indices", ["", NO_INDICES])
-async def test_next_process_reverts_the_settings_after_a_crash(lab, indices: str) -> None:
+async def kill_restore(lab, indices: str, after: str) -> None:
     def kill(when: str, request: str, _where: str) -> None:
-        if (when, request) == ("after", "begin_restore"):
+        if (when, request) == ("after", after):
             raise Crash
 
-    await lose_cluster_during_a_task(lab)
     lab.fault = kill
-    with suppress(Crash):
+    with pytest.raises(Crash):
         await restore(lab, indices, global_state=True)
     lab.fault = lambda *_: None
+
+
+@pytest.mark.parametrize("indices", ["", NO_INDICES])
+async def test_next_process_reverts_the_settings_after_a_crash(lab, indices: str) -> None:
+    await lose_cluster_during_a_task(lab)
+    await kill_restore(lab, indices, "begin_restore")
     assert (await read_status(lab)).state is SummaryState.NEEDS_OPERATOR
     await lab.make_runner().finish_pending_work()
     assert lab.world.persistent == ORIGINAL
+
+
+async def test_dropped_settings_are_still_named_after_a_crash(lab) -> None:
+    await lose_cluster_during_a_task(lab, has_record=False)
+    await kill_restore(lab, "", "put_setting")
+    assert f"{EXCLUDE_NAME}=retired" in " ".join((await restore(lab, NO_INDICES)).warnings)
 
 
 def test_original_settings_keep_what_another_client_has_changed_since() -> None:

@@ -47,12 +47,16 @@ def list_setting_changes(
     return {key: value for key, value in wanted.items() if value != persistent.get(key) and key not in in_use}
 
 
-def warn_about_guesses(
+def find_guessed_settings(
     correction: GlobalStateCorrection, persistent: Mapping[str, str], changed: Collection[str]
-) -> list[str]:
-    """Return a warning that names the values that were dropped although they may have been the operator's."""
-    dropped = [f"{key}={persistent[key]}" for key in changed if key in _TASK_SETTINGS and key in persistent]
-    if not (dropped and correction.temporary is None and correction.is_guess):
-        return []
+) -> dict[str, str]:
+    """Return the values that are about to be dropped, although they may be the operator's."""
+    if correction.temporary is not None or not correction.is_guess:
+        return {}
+    return {key: persistent[key] for key in changed if key in _TASK_SETTINGS and key in persistent}
+
+
+def warn_about_dropped_settings(dropped: Mapping[str, str]) -> tuple[str, ...]:
     problem = "the snapshot was taken during a Shardlift task, and does not show which settings were temporary"
-    return [f"{problem}. These were not restored, so set any that were yours: {', '.join(dropped)}"]
+    listed = ", ".join(f"{key}={value}" for key, value in dropped.items())
+    return (f"{problem}. These were not restored, so set any that were yours: {listed}",) if dropped else ()

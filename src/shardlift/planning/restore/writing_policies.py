@@ -1,6 +1,6 @@
 """The policies that write to snapshot repositories. After a restore, none may write to the original cluster's."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_names
@@ -11,7 +11,7 @@ from shardlift.model.abandoned_history import Definition
 from shardlift.model.cluster_objects import LIFECYCLE_POLICIES, SNAPSHOT_POLICIES, Body, ClusterObjects, ObjectKind
 from shardlift.model.paused_schedules import is_paused, pause_schedule, resume_schedule
 from shardlift.model.repository_definitions import make_read_only, move_to_subdirectory, supports_subdirectories
-from shardlift.model.repository_probe import is_read_only
+from shardlift.model.repository_probe import build_probe, is_read_only
 from shardlift.model.restore import MissingDependency
 from shardlift.planning.restore.dependencies import Key
 
@@ -28,10 +28,10 @@ class TargetRepositories:
     definitions: Mapping[str, Definition]
     own: tuple[str, ...]
 
-    def list_endangered(self, kind: ObjectKind, policy: Body) -> list[str]:
-        """Return the repositories to which a policy could write, although they may be another cluster's."""
-        names = {*iter_repositories(kind, policy)}.intersection(self.definitions).difference(self.own)
-        return sorted(name for name in names if not is_read_only(self.definitions[name]))
+    def list_endangered(self, names: Iterable[str]) -> list[str]:
+        """Return those of the repositories that are writable, although they may be another cluster's."""
+        others = {*names}.intersection(self.definitions).difference(self.own)
+        return sorted(name for name in others if not is_read_only(self.definitions[name]))
 
     def turn_off(self, kind: ObjectKind, policy: Body) -> Body:
         """Return a snapshot policy that does nothing. ILM can still refer to it."""
@@ -41,13 +41,15 @@ class TargetRepositories:
         is_registered = repository in self.definitions
         return pause_schedule(policy, repository if is_registered else min(self.definitions, default=repository))
 
-    def explain_danger(self, endangered: Sequence[str]) -> tuple[str, str]:
-        """Return why a lifecycle policy must not run, and the requests that remove the danger."""
-        requests = (
-            request("PUT _snapshot/{}", name, body=make_read_only(self.definitions[name])) for name in endangered
-        )
-        reason = f"it writes to the repository {format_names([*map(quote_name, endangered)])}, which may be "
-        return reason + "the original cluster's", "make that read-only with " + join_remedies(" and ", requests)
+    def advise_protection(self, endangered: Sequence[str]) -> str:
+        bodies = {name: make_read_only(self.definitions[name]) for name in endangered}
+        requests = join_remedies(" and ", (request("PUT _snapshot/{}", name, body=bodies[name]) for name in bodies))
+        has_hidden_keys = any(build_probe(body) for body in bodies.values())
+        return advise("make it read-only{} with {}", ", adding any inline keys," * has_hidden_keys, requests)
+
+
+def describe_endangered(repositories: Sequence[str]) -> str:
+    return f"the repository {format_names([*map(quote_name, repositories)])}, which may be the original cluster's"
 
 
 def is_turned_off(kind: ObjectKind, policy: Body) -> bool:
@@ -70,15 +72,20 @@ def iter_repositories(kind: ObjectKind, policy: Body) -> Iterator[str]:
         yield from (action["snapshot"]["repository"] for action in actions if "snapshot" in action)
 
 
+def find_new_writers(objects: ClusterObjects, used: Collection[str] = ()) -> dict[Key, Body]:
+    """Return the running policies that write to a repository other than those in `used`."""
+    return {
+        (kind, name): policy
+        for kind in (*SNAPSHOT_POLICIES, *LIFECYCLE_POLICIES)
+        for name, policy in objects.get_definitions(kind).items()
+        if not is_turned_off(kind, policy) and {*iter_repositories(kind, policy)}.difference(used)
+    }
+
+
 def list_used_repositories(objects: ClusterObjects) -> frozenset[str]:
     """Return the repositories to which the cluster's running policies write."""
-    return frozenset(
-        repository
-        for kind in (*SNAPSHOT_POLICIES, *LIFECYCLE_POLICIES)
-        for policy in objects.get_definitions(kind).values()
-        if not is_turned_off(kind, policy)
-        for repository in iter_repositories(kind, policy)
-    )
+    writers = find_new_writers(objects).items()
+    return frozenset(name for (kind, _), policy in writers for name in iter_repositories(kind, policy))
 
 
 def find_stopped_backups(saved: ClusterObjects, current: ClusterObjects) -> dict[Key, Body]:
