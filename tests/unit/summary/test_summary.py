@@ -52,7 +52,8 @@ def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
     lines = books("task", "show", task["task_id"])[1].splitlines()
     assert (lines[0][0], ONE in lines[0], "Unrecognized VM option" in lines[0]) == ("✗", True, True)
     assert lines[0] == wording
-    assert lines[-4:-1] == ["     shardlift task retry books", "", "The way back:"]
+    assert lines[-6:-3] == ["     shardlift task retry books", "", "The way back:"]
+    assert lines[-2:] == ["Show the commands:", "  shardlift task show books --verbose"]
     assert [line.split()[1] for line in lines if line.startswith(("  ✓", "  ✗", "  ·"))] == [*chain(*task["batches"])]
     done = task["nodes_completed"]
     assert sum(line.startswith("    ✓ ") for line in lines) == SubStep.NODE_START, (
