@@ -146,7 +146,7 @@ class RestoreReport:
 
     It does not cover the restored indices themselves. `not_needed` lists the saved objects that a partial restore
     skipped. `overwritten` lists the built-in objects that have the original cluster's definition again. `differences`
-    lists what differs from that cluster by the operator's choice, or for safety.
+    lists what differs from that cluster by the operator's choice, or for safety. `is_compared`: that list is complete.
     """
 
     created: tuple[ObjectName, ...] = ()
@@ -158,6 +158,7 @@ class RestoreReport:
     unmanaged: tuple[UnmanagedIndex, ...] = ()
     overwritten: tuple[ObjectName, ...] = ()
     differences: tuple[MissingDependency, ...] = ()
+    is_compared: bool = False
 
     @property
     def commands(self) -> tuple[str, ...]:

@@ -25,17 +25,19 @@ def get_index_identity(index: ObservedIndex) -> str:
 class GlobalStateCorrection:
     """What is needed to correct a restored global state. The restore replaces the evidence, so it is read before.
 
-    `temporary`: the snapshot's record of a task's settings, or None if it has none.
-    `fallback`: the values that those settings get without a record. `is_guess`: they are the target's own.
+    `temporary`: the snapshot's record of a task's settings, if it has one.
+    `originals`: the values of the settings that a task can change. `is_guess`: they are the target's own.
     `claims`: the claims that the target had.
     `used_repositories`: those to which the target's policies wrote.
+    `source_repository`: the target's name for the one that has the snapshot.
     """
 
-    temporary: TemporarySettings | None
-    fallback: Mapping[str, str]
+    temporary: TemporarySettings
+    originals: Mapping[str, str]
     is_guess: bool
     claims: Mapping[str, str]
     used_repositories: frozenset[str]
+    source_repository: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +47,13 @@ class ClusterRebuild:
     `is_new`: the target has never had an index of a user, so its built-in objects count as unedited.
     `skipped_features`: the snapshot's feature states that the target does not get.
     `has_ism_index`: the snapshot has the index in which ISM and SM store their policies.
+    `outdated`: the digests of the built-in objects to overwrite, so that a later edit is recognized.
     """
 
     is_new: bool = False
     skipped_features: tuple[str, ...] = ()
     has_ism_index: bool = False
+    outdated: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +70,7 @@ class RestoreRecord:
     `error`: why the last attempt to complete it failed.
     `is_unconfirmed`: it was migrated, and the engine may never have received it. Only an operator completes it.
     `correction`: it is set from the request for the global state until that has been corrected.
+    `has_global_state`: the engine has confirmed that request.
     `dropped_settings`: the values that the correction removes, although they may be the operator's.
     """
 
@@ -90,6 +95,7 @@ class RestoreRecord:
     completed_at: datetime | None = None
     is_unconfirmed: bool = False
     correction: GlobalStateCorrection | None = None
+    has_global_state: bool = False
     dropped_settings: Mapping[str, str] = field(default_factory=dict)
     rebuild: ClusterRebuild | None = None
 

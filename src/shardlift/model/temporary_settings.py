@@ -1,6 +1,6 @@
-"""The record, in a snapshot's own metadata, of the persistent settings that a task had changed when it was taken.
+"""The record, in a snapshot's own metadata, of the persistent settings that a running task can change.
 
-The snapshot's global state contains these changes. The record lets a restore revert them without the state directory.
+The snapshot's global state contains its changes. The record lets a restore revert them without the state directory.
 """
 
 import json

@@ -160,7 +160,9 @@ def iter_schedule_findings(status: ScheduleStatus, engine: EngineKind) -> Iterat
             reason = "the snapshot policy is disabled, so it takes and deletes no snapshots"
             evidence = "enabled is false" if policy.original is None else "a restore has paused it"
             remedy = advise_schedule_start(policy)
-        yield warns(policy.name, reason=reason, evidence=evidence, remedy=remedy, rule=SCHEDULE_RULE)
+        has_substitute = not policy.is_enabled and any(other.is_enabled for other in status.policies)
+        report = informs if has_substitute else warns
+        yield report(policy.name, reason=reason, evidence=evidence, remedy=remedy, rule=SCHEDULE_RULE)
     if status.unknown is not None:
         yield informs(
             reason="cannot check whether the snapshot policies work",

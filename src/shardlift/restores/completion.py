@@ -25,6 +25,7 @@ from shardlift.model.cluster_objects import (
     ISM_OBJECTS,
     LIFECYCLE_POLICIES,
     SM_OBJECTS,
+    SNAPSHOT_POLICIES,
     ClusterObjects,
     ObjectKind,
 )
@@ -40,7 +41,7 @@ from shardlift.model.restore_record import ClusterRebuild
 from shardlift.planning.policy_findings import iter_stuck_index_findings
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
-from shardlift.planning.restore.comparison import DifferenceReporter, list_differing_objects, list_edited_built_ins
+from shardlift.planning.restore.comparison import DifferenceReporter, list_differing_objects, list_outdated_objects
 from shardlift.planning.restore.dependencies import (
     Dependency,
     find_missing_dependencies,
@@ -181,13 +182,15 @@ class RestoreFinisher:
         await self.note_report(self._build_report())
         with suppress(StoreError):  # the operator still needs the report
             await self.unfinished.remove(recorded.keys() - postponed)
-        if self.may_be_foreign and (stopped := find_stopped_backups(saved, latest)):
+        is_whole = everything or self.rebuild is not None
+        if self.may_be_foreign and (stopped := find_stopped_backups(saved, latest, includes_absent=is_whole)):
             repositories = await self._objects.fetch_repositories(current)
-            self._differences += report_stopped_backups(stopped, repositories, self.target)
+            self._differences += report_stopped_backups(stopped, latest, repositories, self.target)
         if self.rebuild is not None:
             await self._compare(self.rebuild, current, has_global_state=plan.global_state)
             await self._report_failed_steps([name for name in fresh if ILM_POLICY in current.indices[name].settings])
-        return replace(self._build_report(), not_needed=not_needed)
+        is_compared = self.rebuild is not None and saved.settings is not None
+        return replace(self._build_report(), not_needed=not_needed, is_compared=is_compared)
 
     async def _restore_objects(
         self, restored: Names, fresh: Names, actual: ClusterObjects, now_ms: int, *, everything: bool
@@ -197,13 +200,18 @@ class RestoreFinisher:
         In a new cluster, a built-in object that the original's operator has edited counts as missing.
         """
         saved, keeper = self._saved, self._policies
-        outdated = list_edited_built_ins(saved, actual) if self.rebuild and self.rebuild.is_new else []
+        outdated = list_outdated_objects(saved, actual, self.rebuild.outdated) if self.rebuild else []
         current = actual.omit(outdated)
         due = await keeper.find_due_indices(list(current.indices), saved, current, now_ms)
         await keeper.suspend_deletions([entry for entry in due if entry.index in fresh])
         await keeper.lift_rebuild_blocks(list(fresh), current)
-        needed = find_missing_dependencies(restored, saved, current, outdated)
         absent = list_missing_objects(saved, current)
+        if self.may_be_foreign and not (
+            self.rebuild and self.rebuild.is_new
+        ):  # a staging cluster may have deleted them
+            absent = [key for key in absent if key[0] not in SNAPSHOT_POLICIES]
+        awaiting = [key for key in absent if everything and key[0] is ObjectKind.ILM_POLICY]
+        needed = find_missing_dependencies(restored, saved, current, [*outdated, *awaiting])
         known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
         wanted = sort_by_creation_order([*known, *(absent if everything else ())])
         risks = PolicyRisks([entry for entry in due if entry.index not in fresh], keeper.unsafe_policies)

@@ -19,7 +19,12 @@ from shardlift.planning.restore.global_state import (
     list_setting_changes,
     warn_about_dropped_settings,
 )
-from shardlift.planning.restore.writing_policies import describe_endangered, find_new_writers, iter_repositories
+from shardlift.planning.restore.writing_policies import (
+    describe_endangered,
+    find_writers,
+    iter_repositories,
+    list_used_repositories,
+)
 from shardlift.restores.recorder import RestoreRecorder
 from shardlift.restores.repositories import fetch_target_repositories
 from shardlift.store.journal import Journal
@@ -34,29 +39,31 @@ class GlobalStateCorrector:
     recorder: RestoreRecorder
     _missing: list[MissingDependency] = field(default_factory=list)
 
-    async def run(self) -> RestoreReport:
-        """Report the changes that the engine refuses. After any other EngineError, the correction stays on record."""
+    async def run(self, *, is_late: bool = False) -> RestoreReport:
+        """Report the changes that the engine refuses. After any other EngineError, the correction stays on record.
+
+        `is_late`: an operator may have changed the cluster since, and the engine may not have restored anything.
+        """
         if (correction := self.recorder.record.correction) is not None:
             if self.recorder.record.may_be_foreign:
-                await self._stop_writing_policies(correction.used_repositories)
+                await self._stop_writing_policies(correction, is_late=is_late)
             await self._revert_settings(correction)
-            await self.recorder.note_corrected()
         warnings = warn_about_dropped_settings(self.recorder.record.dropped_settings)
         return RestoreReport(missing=tuple(self._missing), warnings=warnings)
 
-    async def _stop_writing_policies(self, used: frozenset[str]) -> None:
+    async def _stop_writing_policies(self, correction: GlobalStateCorrection, *, is_late: bool) -> None:
         objects = await self.changes.engine.objects.read_metadata()
-        if not (policies := find_new_writers(objects, used)):
+        if not (policies := find_writers(objects)):
             return
-        repositories = await fetch_target_repositories(self.changes.engine, used)
+        added = list_used_repositories(objects) - {correction.source_repository} if is_late else frozenset()
+        repositories = await fetch_target_repositories(self.changes.engine, correction.used_repositories | added)
         for (kind, name), policy in policies.items():
             if kind is ObjectKind.SLM_POLICY:
-                await self._pause(name, repositories.turn_off(kind, policy))
+                if policy["repository"] not in repositories.own:
+                    await self._pause(name, repositories.turn_off(kind, policy))
             elif endangered := repositories.list_endangered(iter_repositories(kind, policy)):
-                reason = f"it writes to {describe_endangered(endangered)}"
-                self._missing.append(
-                    MissingDependency(UNSAFE_POLICY, name, reason, repositories.advise_protection(endangered))
-                )
+                reason, remedy = describe_endangered(endangered), repositories.advise_protection(endangered)
+                self._missing.append(MissingDependency(UNSAFE_POLICY, name, f"it writes to {reason}", remedy))
 
     async def _pause(self, name: str, paused: Body) -> None:
         create = self.changes.engine.objects.create

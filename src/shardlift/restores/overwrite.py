@@ -46,7 +46,7 @@ from shardlift.planning.restore.safety_snapshot import (
 from shardlift.planning.restore.selection import SECURITY_FEATURE, SECURITY_PREFIXES
 from shardlift.planning.roles import is_data_node
 from shardlift.restores.recorder import RestoreRecorder
-from shardlift.restores.repositories import may_have_own_repository
+from shardlift.restores.repositories import list_possibly_own_repositories
 from shardlift.snapshots.leftovers import delete_leftovers
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
@@ -60,6 +60,7 @@ CLOSING_SUBJECT = "closing of indices"
 _POLL_S = 0.5
 _LOGIN_TIMEOUT_S = 60.0
 _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
+_UNSAVED = "this restore has no safety snapshot, because the cluster has no repository of its own"
 _UNRELIABLE = "the safety snapshot may fail to restore, because its repository failed verification"
 
 
@@ -93,6 +94,7 @@ class SafetySnapshotResult:
 
     snapshot: Snapshot | None = None
     unsaved_indices: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -101,7 +103,7 @@ class OverwriteGuard:
 
     `existing_names`: the names that are in use in the target cluster before the restore.
     `streams`: the target cluster's data streams before the restore.
-    `is_rebuilt`: the target has no data except that of the same snapshot, and what was written since.
+    `is_rebuilt`: the target has no data except that of the same snapshot, and indices of the last week.
     """
 
     snapshots: SnapshotService
@@ -132,7 +134,7 @@ class OverwriteGuard:
         if confirm != self.target.name:
             raise await self._request_confirmation(confirm, repository, warnings, is_unsaved=is_unsaved)
         if is_unsaved:
-            return SafetySnapshotResult()
+            return SafetySnapshotResult(warnings=(_UNSAVED,) if has_user_data(self.existing_names) else ())
         if not (indices := await self._select_snapshot_indices()) and not self.plan.feature_states:
             return SafetySnapshotResult(unsaved_indices=self.plan.replaced)
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
@@ -157,7 +159,7 @@ class OverwriteGuard:
     ) -> UsageError:
         parts = [describe_overwrite(self.plan, self.target.name), *warnings]
         if is_unsaved and has_user_data(self.existing_names):
-            parts.append("there will be no safety snapshot, because the cluster has no repository of its own")
+            parts.append(_UNSAVED)
         elif failure := await self.snapshots.find_verification_error(self.target, repository):
             parts.append(f"{_UNRELIABLE}: {failure}")
         parts += warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards())
@@ -345,7 +347,9 @@ class OverwriteGuard:
 
     async def _may_go_without_snapshot(self) -> bool:
         """Return whether a rebuilt cluster only gets settings or users, and has only the original's repositories."""
-        return self.is_rebuilt and not self.plan.replaces_user_data and not await may_have_own_repository(self.engine)
+        if not self.is_rebuilt or self.plan.replaces_user_data:
+            return False
+        return not await list_possibly_own_repositories(self.engine)
 
     def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
         if error.is_retryable:

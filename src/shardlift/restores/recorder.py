@@ -42,6 +42,9 @@ class RestoreRecorder:
     async def note_global_state(self, correction: GlobalStateCorrection) -> None:
         await self._save_intent(replace(self.record, correction=correction))
 
+    async def note_global_state_accepted(self) -> None:
+        await self._save_result(replace(self.record, has_global_state=True))
+
     async def note_dropping(self, settings: Mapping[str, str]) -> None:
         await self._save_result(replace(self.record, dropped_settings={**self.record.dropped_settings, **settings}))
 

@@ -129,7 +129,7 @@ class _Attempt:
 
     async def _complete_indices(self) -> RestoreReport:
         await self._changes.settle(RESTORE_SUBJECT)
-        state = await GlobalStateCorrector(self._journal, self._changes, self.recorder).run()
+        state = await GlobalStateCorrector(self._journal, self._changes, self.recorder).run(is_late=True)
         record = await self._identify_snapshot(self.recorder.record)
         progress = await self.engine.restores.fetch_progress()
         recovered = {index.index for index in progress.restored if index.snapshot == record.snapshot}
@@ -141,7 +141,7 @@ class _Attempt:
         }
         await self.recorder.note_acceptance(restored.values())
         await self._unfinished.remove((record.sent | record.accepted).difference(restored.values()))
-        report = await self._finish(record, restored) if restored or record.global_state else RestoreReport()
+        report = await self._finish(record, restored) if restored or record.has_global_state else RestoreReport()
         report = combine_reports(report, state).add_earlier_changes(self.recorder.record.report)
         return replace(report, warnings=(*describe_interruption(record, restored, existing), *report.warnings))
 

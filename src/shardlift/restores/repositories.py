@@ -12,13 +12,14 @@ from shardlift.planning.restore.writing_policies import TargetRepositories
 
 
 async def fetch_target_repositories(engine: Engine, used: Collection[str]) -> TargetRepositories:
-    """A writable repository is the target's own if it is empty, or if the target has written its latest snapshot.
+    """Return the repositories. `used` has those that the target's policies named before the restore.
 
-    That also holds for those in `used`, to which the target's policies wrote before the restore.
+    A repository is the target's own if it is empty, if the target has written its latest snapshot, or if it is used.
     """
+    candidates = await list_possibly_own_repositories(engine)
     own = (
         repository.name
-        for repository in await _list_writable_repositories(engine, used)
+        for repository in candidates
         if repository.name in used or repository.writer in {RepositoryWriter.NOBODY, RepositoryWriter.THIS_CLUSTER}
     )
     definitions = await engine.fetch_repository_definitions()
@@ -26,13 +27,10 @@ async def fetch_target_repositories(engine: Engine, used: Collection[str]) -> Ta
     return TargetRepositories(printable, tuple(own))
 
 
-async def may_have_own_repository(engine: Engine) -> bool:
-    writable = await _list_writable_repositories(engine, ())
-    return any(repository.writer is not RepositoryWriter.OTHER_CLUSTER for repository in writable)
-
-
-async def _list_writable_repositories(engine: Engine, unread: Collection[str]) -> list[ObservedRepository]:
+async def list_possibly_own_repositories(engine: Engine) -> list[ObservedRepository]:
+    """Return the writable repositories, except those whose latest marked snapshot is another cluster's."""
     writable = [repository for repository in await engine.list_repositories() if repository.can_receive_backups]
     search = SnapshotSearch(engine)
-    await search.list_snapshots(repository.name for repository in writable if repository.name not in unread)
-    return search.mark_repositories(writable, SnapshotMarks(), {})
+    await search.list_snapshots(repository.name for repository in writable)
+    marked = search.mark_repositories(writable, SnapshotMarks(), {})
+    return [repository for repository in marked if repository.writer is not RepositoryWriter.OTHER_CLUSTER]

@@ -1,8 +1,10 @@
 """The order of a restore's changes, which may take several requests, and the combined report on them."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
@@ -49,12 +51,21 @@ class RestoreSequence:
         return replace(report, warnings=(*lockout, *warnings, *report.warnings, *await self._end()))
 
     async def _restore_global_state(self) -> None:
-        if self.correction is not None:
+        if self.correction is None:
+            return
+        try:
             await self.corrector.submitter.submit_global_state(self.correction, self.contents)
-            self._state_report = await self.state_corrector.run()
+        except UnknownOutcomeError as error:  # no read can confirm this request, so its correction stays on record
+            with suppress(EngineError):
+                await self.state_corrector.run(is_late=True)
+            error.message += "; the global state may have been replaced, but no index was restored"
+            error.remedy = "repeat the restore"
+            raise
+        self._state_report = await self.state_corrector.run()
+        await self.recorder.note_corrected()
 
     def _mention_global_state(self, error: ShardliftError) -> None:
-        if not self.corrector.submitter.has_global_state:
+        if not self.recorder.record.has_global_state:
             return
         safety = self.recorder.record.safety_snapshot
         saved = f", and the previous one is in the safety snapshot {safety}" if safety else ""

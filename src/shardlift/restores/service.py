@@ -216,6 +216,7 @@ class RestoreService:
             drops = describe_dropped_filters(planned.placement.dropped, is_done=False)
             safety = await overwrite.prepare(confirm, safety_repository, deadline, (*warnings, *drops))
             warnings += (
+                *safety.warnings,
                 *list_safety_snapshot_warnings(safety.snapshot),
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
@@ -282,7 +283,7 @@ class RestoreService:
         correction = None
         if planned.plan.global_state:
             settings, objects = await engine.fetch_settings(), await engine.objects.read_metadata()
-            correction = plan_correction(planned.contents, request.saved, settings, objects)
+            correction = plan_correction(planned.contents, request.saved, settings, objects, planned.repository)
         return RestoreSequence(
             overwrite, corrector, recorder, make_finisher, planned.contents, self._clock, state_corrector, correction
         )

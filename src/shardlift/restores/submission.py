@@ -45,7 +45,6 @@ class RestoreSubmitter:
     recorder: RestoreRecorder
     exempts_from_ism: bool
     accepted: list[str] = field(default_factory=list)
-    has_global_state: bool = False
 
     async def submit_global_state(self, correction: GlobalStateCorrection, contents: SnapshotContents) -> None:
         """Restore the global state alone. By default, the engine would add all feature states."""
@@ -58,7 +57,7 @@ class RestoreSubmitter:
         except RefusedError, ChangeRefusedError:
             await self.recorder.note_corrected()
             raise
-        self.has_global_state = True
+        await self.recorder.note_global_state_accepted()
 
     async def submit(self, parts: Sequence[RestorePart], contents: SnapshotContents) -> None:
         """Send a request for each part. The feature states go with the last one, because they can end the access."""
@@ -119,7 +118,7 @@ class RestoreSubmitter:
             if error.status != HTTPStatus.BAD_REQUEST:
                 raise
             if not (order.aliases and error.types & _ALIAS_CONFLICTS):  # any other cause recurs without the aliases
-                unchanged = "" if self.accepted or self.has_global_state else "nothing was changed; "
+                unchanged = "" if self.accepted or self.recorder.record.has_global_state else "nothing was changed; "
                 raise RefusedError(
                     f"{target.name} rejected the restore: {error.message}",
                     remedy=f"{unchanged}exclude the items in the error",

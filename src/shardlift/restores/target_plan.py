@@ -32,6 +32,7 @@ from shardlift.planning.restore.cluster_rebuild import (
     is_user_data,
     list_skipped_features,
 )
+from shardlift.planning.restore.comparison import digest_edited_built_ins
 from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
@@ -158,7 +159,7 @@ async def _find_rebuild(
         return False, None
     if has_data and (
         any(map(is_user_data, plan.names))
-        or not is_restored_from(request.snapshot, contents, await engine.restores.fetch_indices())
+        or not is_restored_from(request.snapshot, contents, await engine.restores.fetch_indices(), engine.clock.now())
     ):
         return False, None
     is_new = not (has_data or any(map(is_user_data, await engine.restores.fetch_deletion_times())))
@@ -166,7 +167,12 @@ async def _find_rebuild(
         return True, None
     progress = await engine.restores.fetch_progress()
     restored = {*plan.indices, *(index.index for index in progress.restored if index.snapshot == request.snapshot.name)}
-    return True, ClusterRebuild(is_new, list_skipped_features(contents, restored), ISM_CONFIG_INDEX in contents.indices)
+    outdated = frozenset[str]()
+    if is_new and request.saved is not None:
+        outdated = digest_edited_built_ins(request.saved, await engine.objects.read_metadata())
+    return True, ClusterRebuild(
+        is_new, list_skipped_features(contents, restored), ISM_CONFIG_INDEX in contents.indices, outdated
+    )
 
 
 async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:

@@ -6,6 +6,7 @@ from shardlift.execution.undo_log import LIMIT, TOKEN, VALUE, compute_reverted_v
 from shardlift.model import ClusterSettings
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.temporary_settings import encode_temporary_settings
+from shardlift.planning.restore.global_state import TASK_SETTINGS
 from shardlift.store.journal import SettingChange
 
 
@@ -35,4 +36,6 @@ def describe_temporary_settings(current: ClusterSettings, original: ClusterSetti
         return ""
     keys = sorted(key for key in {*current.persistent, *original.persistent} if not key.startswith(CLAIM_PREFIX))
     pairs = {key: (current.persistent.get(key), original.persistent.get(key)) for key in keys}
-    return encode_temporary_settings({key: pair for key, pair in pairs.items() if pair[0] != pair[1]})
+    return encode_temporary_settings(
+        {key: pair for key, pair in pairs.items() if pair[0] != pair[1] or key in TASK_SETTINGS}
+    )

@@ -51,6 +51,7 @@ def needs_no_attention(cluster_state: ClusterState) -> bool:
         cluster_state.has_mixed_versions
         or cluster_state.has_recent_auto_rollback
         or cluster_state.cluster.kept is not None
+        or cluster_state.policies.is_unknown
     )
     return cluster_state.state in {SummaryState.UPGRADABLE, SummaryState.OK} and green and not is_notable
 

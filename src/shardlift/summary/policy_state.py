@@ -19,7 +19,7 @@ lazy from shardlift.planning.policy_findings import (
 
 _FRESH_MIN_S, _FRESH_MAX_S = STALE_S / 2, 300.0  # by default, ISM runs every 5 minutes and ILM every 10
 _SHARDS_PER_S = 50  # the master's work for one read grows with the cluster
-_TIMEOUT_S = 5.0  # a command without a server has no earlier result to fall back on
+_TIMEOUT_S = 12.0  # a command without a server has no earlier result to fall back on
 _NO_RESPONSE = ReadFailure("the cluster has not responded yet")
 
 

@@ -173,4 +173,6 @@ def _describe_idle_cluster(cluster_state: ClusterState) -> str:
         return text("Has {}", rollback_note)
     if cluster_state.has_recent_auto_rollback:
         return f"The upgrade failed, and was rolled back to {cluster_state.cluster.version}"
-    return "Up to date" if cluster_state.newer_image is None else f"{cluster_state.newer_image.version} is available"
+    newer = cluster_state.newer_image
+    doubt = "; the status of its policies is unknown" if cluster_state.policies.is_unknown else ""
+    return ("Up to date" if newer is None else f"{newer.version} is available") + doubt

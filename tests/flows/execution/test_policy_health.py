@@ -15,6 +15,7 @@ from shardlift.simulator.entities import IndexSpec, SlmRuns
 from shardlift.simulator.objects import put_object
 from shardlift.simulator.rest_api import respond
 from shardlift.summary.data import Fact, Summary, SummaryState
+from shardlift.summary.overview import needs_no_attention
 from shardlift.summary.state_loader import load_cluster_state, load_project_states
 from shardlift.summary.status_line import format_status_line
 from shardlift.summary.summaries import summarize_cluster
@@ -63,6 +64,11 @@ def add_failed_backup(lab) -> None:
     lab.world.surroundings.slm_runs["nightly"] = SlmRuns(last_failure=failure)
 
 
+def deny_policies(_when: str, call: str, _where: str) -> None:
+    if call == "policies":
+        raise EngineError("the account lacks a privilege", status=403)
+
+
 def break_everything(lab) -> None:
     lab.world.indices["index-0"].settings[ILM_POLICY] = "nosuch"
     add_failed_backup(lab)
@@ -90,6 +96,13 @@ async def test_cluster_list_names_the_problem(lab, wording) -> None:
     add_failed_backup(lab)
     (state,) = await load_project_states(lab.service, None)
     assert format_status_line(state, may_act=True) == wording
+
+
+async def test_cluster_list_does_not_hide_an_unknown_status(lab) -> None:
+    lab.interceptor.read_fault = deny_policies
+    (state,) = await load_project_states(lab.service, None)
+    assert not needs_no_attention(state)
+    assert "unknown" in format_status_line(state, may_act=True)[1]
 
 
 async def test_old_problems_only_warn(lab) -> None:
@@ -132,11 +145,7 @@ async def test_rollover_that_waits_after_its_repair_is_no_problem(lab) -> None:
 
 
 async def test_denied_read_is_not_healthy(lab, wording) -> None:
-    def deny(_when: str, call: str, _where: str) -> None:
-        if call == "policies":
-            raise EngineError("the account lacks a privilege", status=403)
-
-    lab.interceptor.read_fault = deny
+    lab.interceptor.read_fault = deny_policies
     summary = await summarize(lab)
     assert [summary.sentence, *(f"{fact.label}: {fact.answer}" for fact in summary.facts[-2:])] == wording
 

@@ -4,6 +4,8 @@ import json
 import shlex
 from collections.abc import Iterable
 
+import pytest
+
 from shardlift.engine.calls import Call
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ObjectKind
@@ -13,7 +15,7 @@ from shardlift.simulator import global_state, snapshots
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.rest_api import respond
 from tests.support.clusters.restores import SNAPSHOT
-from tests.support.clusters.worlds import SimulationLab
+from tests.support.clusters.worlds import Crash, SimulationLab
 
 _IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.18.0", "8.19.0"))
 ELASTICSEARCH_LAB = {"indices": 0, "images": _IMAGES, "runs": _IMAGES[0]}
@@ -41,6 +43,17 @@ async def restore(lab: SimulationLab, indices: str = "", *, global_state: bool =
     await lab.clock.sleep(60)
     lab.world.advance()
     return started.report
+
+
+async def kill_global_restore(lab: SimulationLab, when: str, request: str, indices: str = "") -> None:
+    def kill(*point: str) -> None:
+        if point[:2] == (when, request):
+            raise Crash
+
+    lab.fault = kill
+    with pytest.raises(Crash):
+        await restore(lab, indices, global_state=True)
+    lab.fault = lambda *_: None
 
 
 async def paste(lab: SimulationLab, commands: Iterable[str]) -> None:

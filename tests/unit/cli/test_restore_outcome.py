@@ -31,6 +31,7 @@ def test_restore_undo_command_selects_only_indices_in_safety_snapshot(
         "missing": [],
         "not_needed": [],
     }
+    restore |= {"is_compared": False}
     failed = [IndexRestore(name, "nightly", shards=1, left=1, failed=1) for name in replaced]
     print_restore_result(restore | {"safety_snapshot": "safety"}, summarize_restore("nightly", "shop", failed))
     assert [line.strip() for line in capsys.readouterr().out.splitlines() if "--replace" in line] == commands

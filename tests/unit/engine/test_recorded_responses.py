@@ -126,7 +126,7 @@ FIELDS = {
     "stored_scripts": "ScriptMetadata; long/engines/test_application_restores.py reads real ones",
     **dict.fromkeys(("index_lifecycle", "policies"), "IndexLifecycleMetadata; the same test"),
     **dict.fromkeys(("ilm", "phase", "step", "creation_date"), "LifecycleExecutionState"),
-    "snapshot_lifecycle": "SnapshotLifecycleMetadata",
+    **dict.fromkeys(("snapshot_lifecycle", "schedule"), "SnapshotLifecycleMetadata"),
     **dict.fromkeys(("snapshot_config", "creation"), "SMPolicy, in GetSMPoliciesResponse"),
     "lifecycle_date_millis": "IndexLifecycleExplainResponse",
     "operation_mode": "IndexLifecycleMetadata",

@@ -25,6 +25,7 @@ from shardlift.model.cluster_objects import (
     PolicyStep,
 )
 from shardlift.model.restore import RestoreReport, SnapshotContents
+from shardlift.model.restore_record import ClusterRebuild
 from shardlift.planning.restore.lifecycle import iter_due_indices
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.restores.completion import RestoreFinisher
@@ -42,9 +43,8 @@ async def run_finisher(
     names = {} if everything else {"logs-old": "logs-old"}
     unfinished = SimpleNamespace(load=AsyncMock(return_value=names), remove=AsyncMock())
     plan = RestorePlan(tuple(names), names, aliases=True, bytes=None, left_out=())
-    finisher = RestoreFinisher(
-        engine, lease, unfinished, CLUSTER, "saved", saved, make_observed_node("data-1-1"), is_foreign
-    )
+    node, rebuild = make_observed_node("data-1-1"), ClusterRebuild(is_new=True) if is_foreign else None
+    finisher = RestoreFinisher(engine, lease, unfinished, CLUSTER, "saved", saved, node, is_foreign, rebuild=rebuild)
     return await finisher.run(
         plan, SnapshotContents(()), datetime.fromtimestamp(NOW_MS / 1000, UTC), everything=everything
     )
@@ -184,6 +184,7 @@ def make_engine_with_repository(after: ClusterObjects, *, read_only: bool) -> Si
     definition = {"type": "fs", "settings": {"location": "/backups", "readonly": read_only}}
     engine.list_repositories = AsyncMock(return_value=[ObservedRepository("backups", read_only)])
     engine.fetch_repository_definitions = AsyncMock(return_value={"backups": definition})
+    engine.fetch_settings = AsyncMock(return_value=ClusterSettings())
     engine.list_snapshots = AsyncMock(return_value=[])
     return engine
 
@@ -193,7 +194,7 @@ async def test_snapshot_management_policy_is_enabled_only_in_its_own_cluster(is_
     listed = {"policies": [{"sm_policy": SM_POLICY | {"name": "daily", "enabled_time": 1, "schedule": {}}}]}
     created = SM_POLICY | {"enabled": not is_foreign}
     engine = make_engine_with_repository(ClusterObjects({ObjectKind.SM_POLICY: {"daily": created}}), read_only=False)
-    saved = ClusterObjects({ObjectKind.SM_POLICY: parse_sm_policies(listed)})
+    saved = ClusterObjects({ObjectKind.SM_POLICY: parse_sm_policies(listed)}, settings=ClusterSettings())
     report = await run_finisher(engine, saved, everything=True, is_foreign=is_foreign)
     engine.objects.create.assert_awaited_once_with(ObjectKind.SM_POLICY, "daily", created, overwrite=False)
     assert report.commands == ("POST _plugins/_sm/policies/daily/_start",) * is_foreign
@@ -201,7 +202,7 @@ async def test_snapshot_management_policy_is_enabled_only_in_its_own_cluster(is_
 
 async def test_snapshot_management_policy_is_not_started_in_the_originals_repository() -> None:
     after = ClusterObjects({ObjectKind.SM_POLICY: {"daily": SM_POLICY | {"enabled": False}}})
-    saved = ClusterObjects({ObjectKind.SM_POLICY: {"daily": SM_POLICY}})
+    saved = ClusterObjects({ObjectKind.SM_POLICY: {"daily": SM_POLICY}}, settings=ClusterSettings())
     report = await run_finisher(
         make_engine_with_repository(after, read_only=True), saved, everything=True, is_foreign=True
     )

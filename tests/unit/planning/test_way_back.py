@@ -21,7 +21,7 @@ SHARED = RepositoryDefinition({"type": "fs", "settings": {"location": "/srv/back
 def make_cluster(scheme: str = "https", name: str = "books") -> Cluster:
     cluster = make_cluster_state(0).cluster
     nodes = tuple(replace(node, rest_url=f"{scheme}://old:9200") for node in cluster.nodes)
-    return replace(cluster, name=name, nodes=nodes)
+    return replace(cluster, id="books", name=name, nodes=nodes)
 
 
 def list_steps(origin: ClusterOrigin, cluster: Cluster | None = None) -> list[Instruction]:
@@ -37,7 +37,8 @@ def test_guide_has_the_printed_commands() -> None:
     section = (DOCS / "snapshots.md").read_text().partition("### Rebuild a cluster")[2]
     block = section.partition("```sh\n")[2].partition("```")[0]
     guide = re.sub(r"\\\n +", "", block).splitlines()
-    assert guide == list_commands(ClusterOrigin({"shardlift": SHARED}, security=SecurityKind.ELASTIC))
+    printed = list_commands(ClusterOrigin({"shardlift": SHARED}, security=SecurityKind.ELASTIC))
+    assert guide == [re.sub(r"(?<=-restored)-\w{4}", "", line) for line in printed]
 
 
 @pytest.mark.parametrize("security", SecurityKind)
@@ -79,6 +80,13 @@ def test_new_name_is_valid_for_the_longest_name() -> None:
     adopt = list_commands(ClusterOrigin({"r": SHARED}), make_cluster(name="a" * 32))[1]
     validate_adopted_cluster_name(name := shlex.split(adopt)[3])
     assert name != "a" * 32
+
+
+def test_each_way_back_has_its_own_name() -> None:
+    first, second = (replace(make_cluster(name=f"{'a' * 30}-{end}"), id=end) for end in "12")
+    ways = (first, "hop-1"), (first, "hop-2"), (second, "hop-1")
+    steps = (list_way_back_steps(cluster, "opensearch:2.19.4", RestoreSource(name))[-1] for cluster, name in ways)
+    assert len({step.command.split()[3] for step in steps}) == 3
 
 
 def test_without_a_definition_only_the_restore_has_a_command() -> None:

@@ -13,7 +13,13 @@ from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.global_state import list_objects
 from shardlift.simulator.objects import put_object
 from shardlift.summary.restore_summary import iter_restore_problems
-from tests.support.clusters.rebuilt import ELASTICSEARCH_LAB, paste, replace_with_empty_cluster, restore
+from tests.support.clusters.rebuilt import (
+    ELASTICSEARCH_LAB,
+    kill_global_restore,
+    paste,
+    replace_with_empty_cluster,
+    restore,
+)
 from tests.support.clusters.restores import take_snapshot
 
 VIRTUAL_TIME = True
@@ -66,6 +72,23 @@ async def test_index_is_suspended_if_a_stricter_factory_policy_cannot_be_overwri
     put_object(lab.world, ObjectKind.ILM_POLICY, "metrics", build_built_in_policy("1h"))
     lab.world.surroundings.forbidden.add("put_object")
     assert [entry.index for entry in (await restore(lab)).suspended] == ["cpu"]
+
+
+async def test_late_completion_keeps_an_edit_that_was_made_since(lab) -> None:
+    await rebuild(lab)
+    await kill_global_restore(lab, "after", "begin_restore")
+    put_object(lab.world, ObjectKind.ILM_POLICY, "metrics", build_built_in_policy("365d"))
+    await lab.make_runner().finish_pending_work()
+    assert get_metrics_policy(lab) == build_built_in_policy("365d")
+
+
+async def test_late_completion_creates_nothing_for_a_request_that_was_never_sent(lab) -> None:
+    put_object(lab.world, ObjectKind.INGEST_PIPELINE, "enrich", {"processors": []})
+    await rebuild(lab)
+    before = list_objects(lab.world)
+    await kill_global_restore(lab, "before", "begin_restore")
+    await lab.make_runner().finish_pending_work()
+    assert list_objects(lab.world) == before
 
 
 async def test_emptied_staging_cluster_keeps_its_own_edit(lab) -> None:
@@ -135,14 +158,16 @@ async def test_global_state_can_be_added_later_without_writing_to_the_originals_
     replace_with_empty_cluster(lab, is_read_only=is_read_only)
     await restore(lab)
     lab.world.create_index(IndexSpec("written-since"))
-    await restore(lab, NO_INDICES, global_state=True)
+    assert "no safety snapshot" in (await restore(lab, NO_INDICES, global_state=True)).warnings[0]
     assert lab.world.persistent == {AUTO_CREATE: "false"}
     assert [*lab.world.snapshots] == ["saved"]
 
 
-async def test_cluster_with_older_data_of_its_own_still_needs_a_safety_snapshot(lab) -> None:
+@pytest.mark.parametrize(("settings", "days"), [({"index.creation_date": "1"}, 0), ({}, 8)])
+async def test_cluster_with_older_data_of_its_own_needs_a_safety_snapshot(lab, settings: dict, days: int) -> None:
     await rebuild(lab)
     await restore(lab)
-    lab.world.create_index(IndexSpec("own", settings={"index.creation_date": "1"}))
+    lab.world.create_index(IndexSpec("own", settings=settings))
+    await lab.clock.sleep(days * 86_400)
     with pytest.raises(RefusedError, match="safety snapshot"):
         await restore(lab, NO_INDICES, global_state=True)

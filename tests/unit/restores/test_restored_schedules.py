@@ -6,17 +6,23 @@ import pytest
 
 from shardlift.errors import RefusedError
 from shardlift.model.cluster_objects import ILM_POLICY, Body, ObjectKind, PolicyStep
-from shardlift.model.paused_schedules import pause_schedule, resume_schedule
+from shardlift.model.paused_schedules import is_paused, pause_schedule, resume_schedule
 from shardlift.model.restore import NO_INDICES
 from shardlift.planning.restore.lifecycle import is_harmless_to_repeat
 from shardlift.simulator import lifecycle, snapshots
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.entities import IndexSpec
-from shardlift.simulator.global_state import list_objects
+from shardlift.simulator.global_state import get_store, list_objects
 from shardlift.simulator.indices import FLOOD_BLOCK
 from shardlift.simulator.objects import put_object
 from shardlift.summary.restore_summary import iter_restore_problems
-from tests.support.clusters.rebuilt import ELASTICSEARCH_LAB, paste, replace_with_empty_cluster, restore
+from tests.support.clusters.rebuilt import (
+    ELASTICSEARCH_LAB,
+    kill_global_restore,
+    paste,
+    replace_with_empty_cluster,
+    restore,
+)
 from tests.support.clusters.restores import read_status, take_snapshot
 
 VIRTUAL_TIME = True
@@ -133,6 +139,37 @@ async def test_global_state_from_the_clusters_own_schedule_keeps_that_running(la
     await lab.clock.sleep(600)
     await restore(lab, NO_INDICES, global_state=True)
     assert list_objects(lab.world)[ObjectKind.SLM_POLICY] == {"nightly": NIGHTLY}
+
+
+async def test_restored_ilm_policy_does_not_make_a_repository_the_clusters_own(lab) -> None:
+    put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
+    manage(lab, MOUNT)
+    await rebuild(lab)
+    await restore(lab)
+    await restore(lab, NO_INDICES, global_state=True)
+    assert is_paused(list_objects(lab.world)[ObjectKind.SLM_POLICY]["nightly"])
+
+
+async def test_late_completion_leaves_the_operators_new_schedule_running(lab) -> None:
+    manage(lab, MERGE)
+    await rebuild(lab)
+    await kill_global_restore(lab, "before", "begin_restore")
+    lab.world.repository_read_only = False
+    lab.world.snapshots.clear()
+    put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
+    await lab.make_runner().finish_pending_work()
+    assert list_objects(lab.world)[ObjectKind.SLM_POLICY] == {"nightly": NIGHTLY}
+
+
+async def test_schedule_that_staging_has_deleted_is_only_named(lab) -> None:
+    put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
+    manage(lab, MERGE)
+    await rebuild(lab)
+    await restore(lab)
+    get_store(lab.world, ObjectKind.SLM_POLICY).clear()
+    lab.world.delete_index("logs")
+    assert [entry.name for entry in (await restore(lab)).differences] == ["nightly"]
+    assert ObjectKind.SLM_POLICY not in list_objects(lab.world)
 
 
 @pytest.mark.parametrize("policy", [NIGHTLY, {**NIGHTLY, "config": {"indices": ["a"], "metadata": {"team": "x"}}}])

@@ -2,7 +2,8 @@
 
 import pytest
 
-from shardlift.model import EXCLUDE_NAME, REBALANCE, ClusterSettings
+from shardlift.engine.outcomes import UnknownOutcomeError
+from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_NAME, REBALANCE, ClusterSettings
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.restore import NO_INDICES
 from shardlift.model.temporary_settings import decode_temporary_settings
@@ -11,9 +12,8 @@ from shardlift.simulator.entities import IndexSpec
 from shardlift.snapshots.original_settings import compute_original_settings, describe_temporary_settings
 from shardlift.store.journal import SettingChange
 from shardlift.summary.data import SummaryState
-from tests.support.clusters.rebuilt import ELASTICSEARCH_LAB, replace_with_empty_cluster, restore
+from tests.support.clusters.rebuilt import ELASTICSEARCH_LAB, kill_global_restore, replace_with_empty_cluster, restore
 from tests.support.clusters.restores import read_status
-from tests.support.clusters.worlds import Crash
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.lab(**ELASTICSEARCH_LAB)
@@ -65,21 +65,10 @@ async def test_claim_of_another_installation_on_the_target_stays(lab) -> None:
     assert lab.world.persistent == {**ORIGINAL, f"{CLAIM_PREFIX}other": "staging"}
 
 
-async def kill_restore(lab, indices: str, after: str) -> None:
-    def kill(when: str, request: str, _where: str) -> None:
-        if (when, request) == ("after", after):
-            raise Crash
-
-    lab.fault = kill
-    with pytest.raises(Crash):
-        await restore(lab, indices, global_state=True)
-    lab.fault = lambda *_: None
-
-
 @pytest.mark.parametrize("indices", ["", NO_INDICES])
 async def test_next_process_reverts_the_settings_after_a_crash(lab, indices: str) -> None:
     await lose_cluster_during_a_task(lab)
-    await kill_restore(lab, indices, "begin_restore")
+    await kill_global_restore(lab, "after", "begin_restore", indices)
     assert (await read_status(lab)).state is SummaryState.NEEDS_OPERATOR
     await lab.make_runner().finish_pending_work()
     assert lab.world.persistent == ORIGINAL
@@ -87,8 +76,28 @@ async def test_next_process_reverts_the_settings_after_a_crash(lab, indices: str
 
 async def test_dropped_settings_are_still_named_after_a_crash(lab) -> None:
     await lose_cluster_during_a_task(lab, has_record=False)
-    await kill_restore(lab, "", "put_setting")
+    await kill_global_restore(lab, "after", "put_setting")
     assert f"{EXCLUDE_NAME}=retired" in " ".join((await restore(lab, NO_INDICES)).warnings)
+
+
+async def test_settings_of_a_task_that_has_moved_on_during_the_snapshot_are_reverted(lab) -> None:
+    await lose_cluster_during_a_task(lab)
+    lab.world.saved_states["saved"].persistent |= {EXCLUDE_NAME: "retired,next", ALLOCATION_ENABLE: "primaries"}
+    await restore(lab, global_state=True)
+    assert lab.world.persistent == ORIGINAL
+
+
+async def test_global_state_whose_response_is_lost_is_corrected_immediately(lab) -> None:
+    def lose_response(*point: str) -> None:
+        if point[:2] == ("after", "begin_restore"):
+            raise UnknownOutcomeError("timed out")
+
+    await lose_cluster_during_a_task(lab)
+    lab.fault = lose_response
+    with pytest.raises(UnknownOutcomeError) as raised:
+        await restore(lab, global_state=True)
+    assert "may have been replaced" in raised.value.message
+    assert lab.world.persistent == ORIGINAL
 
 
 def test_original_settings_keep_what_another_client_has_changed_since() -> None:

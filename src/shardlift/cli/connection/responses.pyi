@@ -550,6 +550,7 @@ class BegunDocument(TypedDict):
     missing: list[MissingDocument]
     overwritten: list[ObjectDocument]
     differences: list[MissingDocument]
+    is_compared: bool
     not_needed: list[ObjectDocument]
     suspended: list[SuspensionDocument]
     unmanaged: list[UnmanagedIndexDocument]

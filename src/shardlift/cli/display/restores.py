@@ -160,6 +160,7 @@ def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
     indices = started["indices"]
     size_bytes = started["total_bytes"]
     left_out = started["left_out"]
+    is_same = started["is_compared"] and not (started["differences"] or started["missing"] or started["not_needed"])
     replaced = [
         *map(quote_name, started["replaced"]),
         *["the global state"] * started["global_state"],
@@ -171,6 +172,7 @@ def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
         "Aliases": _describe_aliases(started) if indices else "",
         "Created": format_object_names(started["created"]),
         "Built-in edits": format_object_names(started["overwritten"]),
+        "Comparison": "the settings and objects match the original cluster" if is_same else "",
         "Replaced": format_names(replaced),
         "Safety snapshot": started["safety_snapshot"] or ("none" if replaced else ""),
         "Skipped": f"{format_names([*map(quote_name, left_out)])} (system indices)" if left_out else "",

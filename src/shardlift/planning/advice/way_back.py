@@ -4,6 +4,7 @@ Only the operator knows the new cluster's address and files, so the commands tak
 whose variable is not set does not run.
 """
 
+import hashlib
 import json
 import posixpath
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,6 @@ from shardlift.model.repository_storage import find_directory
 from shardlift.planning.restore.selection import ALL_FEATURES
 
 _USER = "restore"
-_SUFFIX = "-restored"
 _NAME_LENGTH_MAX = 32
 _KEYSTORE_ENTRIES = {"s3": ("access_key", "secret_key"), "gcs": ("credentials_file",), "azure": ("account", "key")}
 _VARIABLES = {
@@ -73,7 +73,7 @@ class _Connection:
 
 def list_way_back_steps(cluster: Cluster, release: str, source: RestoreSource) -> list[Instruction]:
     """Return the steps from an empty cluster that runs `release`, such as `opensearch:2.19.4`, to the restore."""
-    name = cluster.name[: _NAME_LENGTH_MAX - len(_SUFFIX)] + _SUFFIX
+    name = _choose_name(cluster, source.snapshot)
     if source.is_simulated:
         create = command("shardlift cluster create {} --image {} --driver sim --indices 1", name, release)
         restore = command(
@@ -107,6 +107,12 @@ def list_way_back_steps(cluster: Cluster, release: str, source: RestoreSource) -
         ),
         _build_restore_step(name, source),
     ]
+
+
+def _choose_name(cluster: Cluster, snapshot: str) -> str:
+    """Return a name that no other way back has. If the adoption fails, the restore then finds no cluster to change."""
+    suffix = f"-restored-{hashlib.sha256(json.dumps([cluster.id, snapshot]).encode()).hexdigest()[:4]}"
+    return cluster.name[: _NAME_LENGTH_MAX - len(suffix)] + suffix
 
 
 def _iter_node_needs(origin: ClusterOrigin, repositories: Sequence[RepositoryDefinition]) -> Iterator[str]:

@@ -1,5 +1,7 @@
 """The comparison of a rebuilt cluster with the original, as it was saved with the snapshot."""
 
+import hashlib
+import json
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
@@ -35,10 +37,20 @@ def list_differing_objects(saved: ClusterObjects, target: ClusterObjects) -> lis
     )
 
 
-def list_edited_built_ins(saved: ClusterObjects, target: ClusterObjects) -> list[Key]:
-    """Return the built-in objects of a new cluster that the original had with a different definition."""
+def digest_edited_built_ins(saved: ClusterObjects, target: ClusterObjects) -> frozenset[str]:
+    """Identify the built-in objects of a new cluster that the original had with a different definition."""
     differing = list_differing_objects(saved, target)
-    return [(kind, name) for kind, name in differing if _is_built_in(target.get_definitions(kind)[name])]
+    return frozenset(_digest(key, target) for key in differing if _is_built_in(target.get_definitions(key[0])[key[1]]))
+
+
+def list_outdated_objects(saved: ClusterObjects, target: ClusterObjects, digests: Collection[str]) -> list[Key]:
+    """Return the objects that `digest_edited_built_ins` has identified, unless they have changed since."""
+    return [key for key in list_differing_objects(saved, target) if _digest(key, target) in digests]
+
+
+def _digest(key: Key, objects: ClusterObjects) -> str:
+    kind, name = key
+    return hashlib.sha256(json.dumps([key, objects.get_definitions(kind)[name]], sort_keys=True).encode()).hexdigest()
 
 
 def _is_built_in(body: Body) -> bool:

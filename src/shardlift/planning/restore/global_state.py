@@ -11,22 +11,29 @@ from shardlift.model.temporary_settings import decode_temporary_settings
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.planning.restore.writing_policies import list_used_repositories
 
-_TASK_SETTINGS = (EXCLUDE_NAME, EXCLUDE_ID, ALLOCATION_ENABLE, REBALANCE, RECOVERIES, RECOVERY_LIMIT, BALANCE)
-"""What a task may have changed, for a snapshot that has a claim but no record, such as one by SLM."""
+TASK_SETTINGS = (EXCLUDE_NAME, EXCLUDE_ID, ALLOCATION_ENABLE, REBALANCE, RECOVERIES, RECOVERY_LIMIT, BALANCE)
+"""What a task may have changed if a snapshot has a claim. The engine saves the global state at the snapshot's end."""
 
 
 def plan_correction(
-    contents: SnapshotContents, saved: ClusterObjects | None, settings: ClusterSettings, objects: ClusterObjects
+    contents: SnapshotContents,
+    saved: ClusterObjects | None,
+    settings: ClusterSettings,
+    objects: ClusterObjects,
+    repository: str,
 ) -> GlobalStateCorrection:
     """Plan the correction from the target's settings and objects before the restore."""
-    original = saved and saved.settings
+    temporary, original = decode_temporary_settings(contents.temporary_settings), saved and saved.settings
     known = (original or settings).persistent
+    if temporary is not None:
+        known = {key: value for key, (_, value) in temporary.items() if value is not None}
     return GlobalStateCorrection(
-        temporary=decode_temporary_settings(contents.temporary_settings),
-        fallback={key: known[key] for key in _TASK_SETTINGS if key in known},
-        is_guess=original is None,
+        temporary=temporary or {},
+        originals={key: known[key] for key in TASK_SETTINGS if key in known},
+        is_guess=temporary is None and original is None,
         claims={key: value for key, value in settings.persistent.items() if key.startswith(CLAIM_PREFIX)},
         used_repositories=list_used_repositories(objects),
+        source_repository=repository,
     )
 
 
@@ -38,11 +45,8 @@ def list_setting_changes(
     `in_use`: the settings that a task of the target has changed since, which are left alone.
     """
     claims = [key for key in persistent if key.startswith(CLAIM_PREFIX) and key not in {*correction.claims, *in_use}]
-    wanted: dict[str, str | None] = {}
-    if correction.temporary is not None:
-        wanted |= {key: old for key, (ours, old) in correction.temporary.items() if persistent.get(key) == ours}
-    elif claims:
-        wanted |= {key: correction.fallback.get(key) for key in _TASK_SETTINGS}
+    wanted = {key: correction.originals.get(key) for key in TASK_SETTINGS if claims}
+    wanted |= {key: old for key, (ours, old) in correction.temporary.items() if persistent.get(key) == ours}
     wanted |= {**correction.claims, **dict.fromkeys(claims)}
     return {key: value for key, value in wanted.items() if value != persistent.get(key) and key not in in_use}
 
@@ -51,9 +55,10 @@ def find_guessed_settings(
     correction: GlobalStateCorrection, persistent: Mapping[str, str], changed: Collection[str]
 ) -> dict[str, str]:
     """Return the values that are about to be dropped, although they may be the operator's."""
-    if correction.temporary is not None or not correction.is_guess:
+    dropped = {key: persistent[key] for key in changed if key in TASK_SETTINGS and key in persistent}
+    if not (correction.is_guess or correction.temporary):
         return {}
-    return {key: persistent[key] for key in changed if key in _TASK_SETTINGS and key in persistent}
+    return {key: value for key, value in dropped.items() if value != correction.temporary.get(key, (None, None))[0]}
 
 
 def warn_about_dropped_settings(dropped: Mapping[str, str]) -> tuple[str, ...]:

@@ -21,6 +21,8 @@ def describe_interruption(
     record: RestoreRecord, restored: Mapping[str, str], existing: Mapping[str, ObservedIndex]
 ) -> Iterator[str]:
     """Yield a warning for each way in which the indices differ from what the operator has requested."""
+    if record.global_state and not (record.has_global_state or restored):
+        yield "the interrupted restore may not have replaced the global state. Repeat it"
     others = {*record.indices.values()} - {*restored.values()}
     if skipped := others - record.accepted:
         reopened = " Shardlift has reopened what it had closed." if record.closed else ""

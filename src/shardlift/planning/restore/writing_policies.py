@@ -1,6 +1,6 @@
 """The policies that write to snapshot repositories. After a restore, none may write to the original cluster's."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_names
@@ -72,35 +72,36 @@ def iter_repositories(kind: ObjectKind, policy: Body) -> Iterator[str]:
         yield from (action["snapshot"]["repository"] for action in actions if "snapshot" in action)
 
 
-def find_new_writers(objects: ClusterObjects, used: Collection[str] = ()) -> dict[Key, Body]:
-    """Return the running policies that write to a repository other than those in `used`."""
+def find_writers(objects: ClusterObjects) -> dict[Key, Body]:
+    """Return the running policies that write to a repository."""
     return {
         (kind, name): policy
         for kind in (*SNAPSHOT_POLICIES, *LIFECYCLE_POLICIES)
         for name, policy in objects.get_definitions(kind).items()
-        if not is_turned_off(kind, policy) and {*iter_repositories(kind, policy)}.difference(used)
+        if not is_turned_off(kind, policy) and any(iter_repositories(kind, policy))
     }
 
 
 def list_used_repositories(objects: ClusterObjects) -> frozenset[str]:
     """Return the repositories to which the cluster's running policies write."""
-    writers = find_new_writers(objects).items()
+    writers = find_writers(objects).items()
     return frozenset(name for (kind, _), policy in writers for name in iter_repositories(kind, policy))
 
 
-def find_stopped_backups(saved: ClusterObjects, current: ClusterObjects) -> dict[Key, Body]:
-    """Return the snapshot policies that are off in the target, but ran in the original cluster."""
-    ran = {name for name, policy in saved.get_definitions(ObjectKind.SM_POLICY).items() if policy.get("enabled")}
-    return {
+def find_stopped_backups(saved: ClusterObjects, current: ClusterObjects, *, includes_absent: bool) -> dict[Key, Body]:
+    """Return the snapshot policies that ran in the original cluster, and that the target has turned off or lacks."""
+    ran = {key: policy for key, policy in find_writers(saved).items() if key[0] in SNAPSHOT_POLICIES}
+    absent = {key: policy for key, policy in ran.items() if key[1] not in current.get_definitions(key[0])}
+    return (absent if includes_absent else {}) | {
         (kind, name): policy
         for kind in SNAPSHOT_POLICIES
         for name, policy in current.get_definitions(kind).items()
-        if is_turned_off(kind, policy) and (kind is ObjectKind.SLM_POLICY or name in ran)
+        if is_turned_off(kind, policy) and (kind is ObjectKind.SLM_POLICY or (kind, name) in ran)
     }
 
 
 def report_stopped_backups(
-    policies: Mapping[Key, Body], repositories: TargetRepositories, target: Cluster
+    policies: Mapping[Key, Body], current: ClusterObjects, repositories: TargetRepositories, target: Cluster
 ) -> list[MissingDependency]:
     """Return an entry for each policy. They share the requests that resume all of them, in the target's own storage."""
     steps = []
@@ -113,7 +114,8 @@ def report_stopped_backups(
         steps.append(request("PUT _snapshot/{}", own, body=definition))
     for (kind, name), policy in policies.items():
         (repository,) = iter_repositories(kind, policy)
-        steps += _format_resumption(kind, name, policy, repository if repository in repositories.own else own)
+        repository = repository if repository in repositories.own else own
+        steps += _format_resumption(kind, name, policy, repository, exists=name in current.get_definitions(kind))
     where = (
         "" if repositories.own else " in a separate directory, or any other storage that only this cluster writes to"
     )
@@ -121,11 +123,12 @@ def report_stopped_backups(
     return [MissingDependency(kind, name, _OFF, remedy) for kind, name in policies]
 
 
-def _format_resumption(kind: ObjectKind, name: str, policy: Body, repository: str) -> list[str]:
+def _format_resumption(kind: ObjectKind, name: str, policy: Body, repository: str, *, exists: bool) -> list[str]:
     if kind is ObjectKind.SLM_POLICY:
         return [request("PUT _slm/policy/{}", name, body={**resume_schedule(policy), "repository": repository})]
-    if policy["snapshot_config"]["repository"] == repository:
+    if exists and policy["snapshot_config"]["repository"] == repository:
         return [request("POST _plugins/_sm/policies/{}/_start", name)]
-    # An update would need the policy's current sequence number.
     body = {**policy, "enabled": True, "snapshot_config": {**policy["snapshot_config"], "repository": repository}}
-    return [request("DELETE _plugins/_sm/policies/{}", name), request("POST _plugins/_sm/policies/{}", name, body=body)]
+    creation = request("POST _plugins/_sm/policies/{}", name, body=body)
+    # An update would need the policy's current sequence number.
+    return [request("DELETE _plugins/_sm/policies/{}", name), creation] if exists else [creation]

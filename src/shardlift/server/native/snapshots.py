@@ -132,6 +132,7 @@ class BegunDocument(Document):
     differences: list[MissingDocument] = make_nested_field(
         "report.differences", "Settings, objects and feature states that differ from the original cluster"
     )
+    is_compared: bool = make_nested_field("report.is_compared", "Whether it ended with a comparison with the original")
     not_needed: list[ObjectDocument] = make_nested_field(
         "report.not_needed", "Saved objects that these indices do not need"
     )
