@@ -14,9 +14,11 @@ from shardlift.simulator.world import SimWorld
 
 Objects = Mapping[ObjectKind, Mapping[str, Body]]
 
+_WORD = re.compile(r"[\w@.-]+")
+
 
 def is_named(name: str, text: str) -> bool:
-    return re.search(rf"(?<![\w@.-]){re.escape(name)}(?![\w@-])", text) is not None
+    return any(word.rstrip(".") == name for word in _WORD.findall(text))
 
 
 @dataclass

@@ -78,7 +78,8 @@ def iter_failed_policy_findings(observation: Observation) -> Iterator[Finding]:
     """Yield the findings of `iter_lifecycle_findings`, except for an index that has left a pin, which has its own."""
     status, pinned = observation.policies, find_pinned_indices(observation)
     errors = status.errors and tuple(error for error in status.errors if error.index not in pinned)
-    return iter_lifecycle_findings(replace(status, errors=errors), observation.nodes[0].engine)
+    if observation.nodes:
+        yield from iter_lifecycle_findings(replace(status, errors=errors), observation.nodes[0].engine)
 
 
 def iter_lifecycle_findings(status: PolicyStatus, engine: EngineKind) -> Iterator[Finding]:

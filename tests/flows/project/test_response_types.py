@@ -13,5 +13,5 @@ def test_response_types_are_up_to_date() -> None:
 
 
 def test_api_revision_changes_with_the_api() -> None:
-    recorded = (6, "8e7ca29953d3")
+    recorded = (7, "f8d859bb3f51")
     assert (API_REVISION, compute_api_digest()) == recorded, "raise API_REVISION, then record both values here"

@@ -54,6 +54,8 @@ async def observe_cluster_for_check(
 
 async def add_policy_status(engine: Engine, observation: Observation) -> Observation:
     """ISM and SM share one index, without which there is nothing to read. SLM does not need a managed index."""
+    if not observation.nodes:  # a different rule reports that
+        return observation
     kind, managed = observation.nodes[0].engine, find_managed_indices(observation)
     if kind is EngineKind.OPENSEARCH and not managed:
         return observation

@@ -146,8 +146,8 @@ def advise_retries(errors: Sequence[PolicyError]) -> str:
     if first.is_disabled:  # the retry API refuses a job that has not failed
         off, on = _format_ism_switch(enabled=False), _format_ism_switch(enabled=True)
         return advise("restart ISM, which enables all jobs again, with {} and {}", off, on)
-    target = ",".join(["{}"] * len(names))
-    explain = request(f"GET _plugins/_ism/explain/{target}" if first.is_ism else f"GET {target}/_ilm/explain", *names)
+    template = "GET _plugins/_ism/explain/{}" if first.is_ism else "GET {}/_ilm/explain"
+    explain = request(template.format(",".join(["{}"] * len(names))), *names)
     if first.is_retried:
         return advise("fix the cause that {} shows; {} retries by itself", explain, "ISM" if first.is_ism else "ILM")
     return advise("fix the cause that {} shows, then retry with {}", explain, format_retries(errors))

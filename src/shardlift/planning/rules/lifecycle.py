@@ -56,7 +56,8 @@ def no_failed_snapshot_policies(rule_input: RuleInput) -> Iterator[Finding]:
     The task does not depend on it, but the cluster's own backups are out of date.
     """
     observation = rule_input.observation
-    yield from iter_schedule_findings(observation.policies.schedules, observation.nodes[0].engine)
+    if observation.nodes:
+        yield from iter_schedule_findings(observation.policies.schedules, observation.nodes[0].engine)
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING, kinds=UPGRADES)
