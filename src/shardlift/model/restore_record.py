@@ -28,7 +28,7 @@ class GlobalStateCorrection:
     `temporary`: the snapshot's record of a task's settings, if it has one.
     `originals`: the values of the settings that a task can change. `is_guess`: they are the target's own.
     `claims`: the claims that the target had.
-    `used_repositories`: those to which the target's policies wrote.
+    `own_repositories`: those that were known to be the target's own.
     `source_repository`: the target's name for the one that has the snapshot.
     """
 
@@ -36,7 +36,7 @@ class GlobalStateCorrection:
     originals: Mapping[str, str]
     is_guess: bool
     claims: Mapping[str, str]
-    used_repositories: frozenset[str]
+    own_repositories: frozenset[str]
     source_repository: str
 
 

@@ -5,7 +5,7 @@ an allocation exclusion in it could otherwise fail their primaries permanently.
 """
 
 from collections.abc import Awaitable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from shardlift.errors import EngineError
 from shardlift.execution.changes import ChangeSender
@@ -56,7 +56,10 @@ class GlobalStateCorrector:
         if not (policies := find_writers(objects)):
             return
         added = list_used_repositories(objects) - {correction.source_repository} if is_late else frozenset()
-        repositories = await fetch_target_repositories(self.changes.engine, correction.used_repositories | added)
+        repositories = await fetch_target_repositories(self.changes.engine, added)
+        # A safety snapshot makes its repository look like the target's own.
+        doubtful = {correction.source_repository} if self.recorder.record.safety_snapshot else set()
+        repositories = replace(repositories, own=(*correction.own_repositories, *({*repositories.own} - doubtful)))
         for (kind, name), policy in policies.items():
             if kind is ObjectKind.SLM_POLICY:
                 if policy["repository"] not in repositories.own:

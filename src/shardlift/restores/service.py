@@ -35,7 +35,6 @@ from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.upgrade_periods import mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
-from shardlift.planning.restore.global_state import plan_correction
 from shardlift.planning.restore.interruption import add_recovered_results
 from shardlift.planning.restore.placement_messages import describe_dropped_filters
 from shardlift.planning.restore.plan import (
@@ -221,7 +220,7 @@ class RestoreService:
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
             safety_name = safety.snapshot.observed.name if safety.snapshot else None
-            sequence = await self._build_sequence(request, planned, overwrite, safety_name)
+            sequence = self._build_sequence(request, planned, overwrite, safety_name)
 
             async def restore() -> StartedRestore:
                 report = await sequence.run(warnings)
@@ -247,7 +246,7 @@ class RestoreService:
             planned.is_rebuilt,
         )
 
-    async def _build_sequence(
+    def _build_sequence(
         self, request: RestoreRequest, planned: PlannedRestore, overwrite: OverwriteGuard, safety_snapshot: str | None
     ) -> RestoreSequence:
         target, name, changes, lease = request.target, request.snapshot.name, overwrite.changes, overwrite.lease
@@ -280,12 +279,15 @@ class RestoreService:
         )
         corrector = PlacementCorrector(changes, submitter, planned.placement, request.saved)
         state_corrector = GlobalStateCorrector(Journal(self._store.database, lease), changes, recorder)
-        correction = None
-        if planned.plan.global_state:
-            settings, objects = await engine.fetch_settings(), await engine.objects.read_metadata()
-            correction = plan_correction(planned.contents, request.saved, settings, objects, planned.repository)
         return RestoreSequence(
-            overwrite, corrector, recorder, make_finisher, planned.contents, self._clock, state_corrector, correction
+            overwrite,
+            corrector,
+            recorder,
+            make_finisher,
+            planned.contents,
+            self._clock,
+            state_corrector,
+            planned.correction,
         )
 
     async def _list_records(self, target: Cluster, snapshot: str) -> list[RestoreRecord]:

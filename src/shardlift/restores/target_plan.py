@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 
@@ -22,7 +22,7 @@ from shardlift.model.restore import (
     RestoreOptions,
     SnapshotContents,
 )
-from shardlift.model.restore_record import ClusterRebuild
+from shardlift.model.restore_record import ClusterRebuild, GlobalStateCorrection
 from shardlift.model.snapshot_marks import SnapshotMarks
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, reconcile_periods
 from shardlift.model.values.renaming import RenamePattern
@@ -33,6 +33,7 @@ from shardlift.planning.restore.cluster_rebuild import (
     list_skipped_features,
 )
 from shardlift.planning.restore.comparison import digest_edited_built_ins
+from shardlift.planning.restore.global_state import plan_correction
 from shardlift.planning.restore.ism import get_saved_ism_state
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
@@ -43,7 +44,7 @@ from shardlift.planning.restore.plan import (
     require_restore_space,
 )
 from shardlift.planning.restore.remedies import warn_about_unfinished_copies
-from shardlift.planning.restore.writing_policies import describe_endangered, list_used_repositories
+from shardlift.planning.restore.writing_policies import TargetRepositories, describe_endangered, list_used_repositories
 from shardlift.restores.placement import PlacementPlan, plan_placement
 from shardlift.restores.repositories import fetch_target_repositories
 
@@ -90,6 +91,7 @@ class PlannedRestore:
     exempts_from_ism: bool
     is_rebuilt: bool
     rebuild: ClusterRebuild | None
+    correction: GlobalStateCorrection | None
 
 
 async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRestore:
@@ -121,8 +123,18 @@ async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRest
     placement = await plan_placement(engine, target, plan, request.saved)
     exempts_from_ism = oldest.engine is EngineKind.OPENSEARCH and await _needs_ism_exemption(engine, request.saved)
     is_rebuilt, rebuild = await _find_rebuild(engine, request, contents, plan, has_data=has_user_data(existing_names))
-    if plan.global_state and oldest.engine is EngineKind.ELASTICSEARCH and (rebuild or request.is_foreign):
-        await _require_protected_repositories(engine, request.saved)
+    correction = None
+    if plan.global_state:
+        used = list_used_repositories(await engine.objects.read_metadata())
+        repositories = await fetch_target_repositories(engine, used)
+        if oldest.engine is EngineKind.ELASTICSEARCH and (rebuild or request.is_foreign):
+            saved = request.saved
+            _require_protected(repositories, list_used_repositories(saved) if saved else repositories.definitions)
+        elif oldest.engine is EngineKind.ELASTICSEARCH and is_rebuilt and request.saved is None:
+            present = {name for name in contents.indices if name in existing_names and is_user_data(name)}
+            if present <= await _fetch_restored_indices(engine, snapshot):  # so it is hardly the original
+                _require_protected(repositories, [repository])
+        correction = plan_correction(contents, request.saved, settings, repositories.own, repository)
     return PlannedRestore(
         plan,
         repository,
@@ -135,16 +147,16 @@ async def plan_on_target(engine: Engine, request: RestoreRequest) -> PlannedRest
         exempts_from_ism,
         is_rebuilt,
         rebuild,
+        correction,
     )
 
 
-async def _require_protected_repositories(engine: Engine, saved: ClusterObjects | None) -> None:
+def _require_protected(repositories: TargetRepositories, names: Iterable[str]) -> None:
     """Raise RefusedError if another cluster's policies could write to its repository as soon as they are restored.
 
     Shardlift pauses the schedules right afterward, but could be killed before. OpenSearch's global state has none.
     """
-    repositories = await fetch_target_repositories(engine, list_used_repositories(await engine.objects.read_metadata()))
-    if endangered := repositories.list_endangered(list_used_repositories(saved) if saved else repositories.definitions):
+    if endangered := repositories.list_endangered(names):
         raise RefusedError(
             f"the policies in the global state could write to {describe_endangered(endangered)}",
             remedy=advise("{}, then repeat the restore", repositories.advise_protection(endangered)),
@@ -165,14 +177,20 @@ async def _find_rebuild(
     is_new = not (has_data or any(map(is_user_data, await engine.restores.fetch_deletion_times())))
     if not (is_new or request.is_foreign):
         return True, None
-    progress = await engine.restores.fetch_progress()
-    restored = {*plan.indices, *(index.index for index in progress.restored if index.snapshot == request.snapshot.name)}
+    restored = {*plan.indices, *await _fetch_restored_indices(engine, request.snapshot)}
     outdated = frozenset[str]()
     if is_new and request.saved is not None:
         outdated = digest_edited_built_ins(request.saved, await engine.objects.read_metadata())
     return True, ClusterRebuild(
         is_new, list_skipped_features(contents, restored), ISM_CONFIG_INDEX in contents.indices, outdated
     )
+
+
+async def _fetch_restored_indices(engine: Engine, snapshot: ObservedSnapshot) -> set[str]:
+    """The engine forgets an index's snapshot once its primaries have relocated or restarted."""
+    return {
+        index.index for index in (await engine.restores.fetch_progress()).restored if index.snapshot == snapshot.name
+    }
 
 
 async def _needs_ism_exemption(engine: Engine, saved: ClusterObjects | None) -> bool:

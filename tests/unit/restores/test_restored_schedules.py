@@ -150,6 +150,21 @@ async def test_restored_ilm_policy_does_not_make_a_repository_the_clusters_own(l
     assert is_paused(list_objects(lab.world)[ObjectKind.SLM_POLICY]["nightly"])
 
 
+async def test_safety_snapshot_does_not_make_a_repository_the_clusters_own(lab) -> None:
+    put_object(lab.world, ObjectKind.SLM_POLICY, "nightly", NIGHTLY)
+    manage(lab, MERGE)
+    snapshots.start_snapshot(lab.world, "saved", "*")
+    snapshots.mark_as_other_tools(lab.world, "saved")
+    await lab.clock.sleep(600)
+    replace_with_empty_cluster(lab, is_read_only=False)
+    await restore(lab)
+    with pytest.raises(RefusedError, match="could write"):
+        await restore(lab, NO_INDICES, global_state=True)
+    lab.world.restores.clear()  # as after a relocation
+    await restore(lab, NO_INDICES, global_state=True)
+    assert is_paused(list_objects(lab.world)[ObjectKind.SLM_POLICY]["nightly"])
+
+
 async def test_late_completion_leaves_the_operators_new_schedule_running(lab) -> None:
     manage(lab, MERGE)
     await rebuild(lab)

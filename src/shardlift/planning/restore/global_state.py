@@ -9,7 +9,6 @@ from shardlift.model.restore import SnapshotContents
 from shardlift.model.restore_record import GlobalStateCorrection
 from shardlift.model.temporary_settings import decode_temporary_settings
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
-from shardlift.planning.restore.writing_policies import list_used_repositories
 
 TASK_SETTINGS = (EXCLUDE_NAME, EXCLUDE_ID, ALLOCATION_ENABLE, REBALANCE, RECOVERIES, RECOVERY_LIMIT, BALANCE)
 """What a task may have changed if a snapshot has a claim. The engine saves the global state at the snapshot's end."""
@@ -19,10 +18,10 @@ def plan_correction(
     contents: SnapshotContents,
     saved: ClusterObjects | None,
     settings: ClusterSettings,
-    objects: ClusterObjects,
+    own_repositories: Collection[str],
     repository: str,
 ) -> GlobalStateCorrection:
-    """Plan the correction from the target's settings and objects before the restore."""
+    """Plan the correction from the target's settings and repositories before the restore."""
     temporary, original = decode_temporary_settings(contents.temporary_settings), saved and saved.settings
     known = (original or settings).persistent
     if temporary is not None:
@@ -32,7 +31,7 @@ def plan_correction(
         originals={key: known[key] for key in TASK_SETTINGS if key in known},
         is_guess=temporary is None and original is None,
         claims={key: value for key, value in settings.persistent.items() if key.startswith(CLAIM_PREFIX)},
-        used_repositories=list_used_repositories(objects),
+        own_repositories=frozenset(own_repositories),
         source_repository=repository,
     )
 
