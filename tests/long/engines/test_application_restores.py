@@ -276,9 +276,8 @@ def test_feature_states_are_restored_only_on_request(site_of: OpenSite, wording)
         admin("PUT _ingest/pipeline/empty", {"processors": [], "description": "changed"})
 
         assert "--replace" in site.restore_snapshot("--indices", ".tasks", code=3)
-        assert site.restore_snapshot("--indices", ".tasks", "--replace", "--yes", "--json")["feature_states"] == [
-            "tasks"
-        ]
+        replacing = "--indices", ".tasks", "--replace", "--repository", "backups", "--yes", "--json"
+        assert site.restore_snapshot(*replacing)["feature_states"] == ["tasks"]
         assert site.restore_snapshot("--indices", ".security-7", "--json", code=2)["remedy"] == wording
         assert fetch_restore_error(site, "--indices", "-*", "--global-state", code=2) == wording
 
