@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from copy import deepcopy
 from pathlib import Path
 
+from shardlift.errors import EngineError
 from shardlift.model import Strategy
 from shardlift.model.restore import NO_INDICES, RestoreOptions, RestoreReport
 from shardlift.model.values.renaming import RenamePattern
@@ -128,13 +129,20 @@ class RestoreTrial(Trial):
         await self.clock.sleep(self.rng.choice((0, 30, 5 * 3600)))
         state = await load_cluster_state(service, self.cluster, fresh_s=0)
         status = await summarize_cluster(service, state, may_act=True, may_rebuild=True)
-        if status.state is not SummaryState.NEEDS_OPERATOR:
+        is_red = not all(map(self.world.find_primary, self.world.shards))  # a person can delete a shrink's source
+        if status.state is not SummaryState.NEEDS_OPERATOR and not (is_red and status.state is SummaryState.TROUBLE):
             self.invariants.report_violation(f"status needs no operator: {status.sentence}")
         printed = " ".join(step.command for step in status.steps)
+        if NO_INDICES not in printed:
+            self.invariants.report_violation("status does not say how to complete the restore")
         if unnamed := [name for name in self._list_closed() if name not in printed]:
             self.invariants.report_violation(f"status does not name the closed indices {unnamed}")
         if flip_coin(self.rng, 0.5):
-            await self._complete_restore(service)
+            try:
+                await self._complete_restore(service)
+            except EngineError as error:  # the person repeats it once the account has the privilege
+                if not self.world.surroundings.forbidden or "unauthorized" not in error.message:
+                    raise
         else:
             await service.create_runner().finish_pending_work()
             for record in (await load_cluster_state(service, self.cluster)).restores.completed:
